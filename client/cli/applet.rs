@@ -1,20 +1,20 @@
-//! Which program this is, by the name that it was called by.
+//! Selects the program to run from the name that the binary was invoked as.
 
 use std::ffi::OsStr;
 use std::path::Path;
 
-/// A program that the one binary is.
+/// A program of the multi-call binary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Applet {
-    /// `berth`, and every name that is none of the others.
+    /// `berth`, and the default for any other program name.
     Berth,
-    /// etcd's command line of a server.
+    /// The etcd-compatible server command.
     Etcd,
-    /// etcdctl's command line of the v2 API.
+    /// The etcdctl-compatible client for the v2 API.
     Etcdctl,
 }
 
-/// The program of the name in `argv[0]`; a path in front of it does not matter.
+/// Selects the applet by the basename of `argv[0]`.
 pub(crate) fn applet(argv0: Option<&OsStr>) -> Applet {
     let name = argv0.and_then(|argv0| Path::new(argv0).file_name()?.to_str());
     match name {

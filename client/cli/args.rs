@@ -1,4 +1,4 @@
-//! The words of the command line: every command, every flag, every help text.
+//! Command-line definitions: all commands, flags and help texts.
 
 mod ambassador;
 mod auth;
@@ -91,7 +91,7 @@ pub(crate) use tls::{ApiTls, GatewayTlsFlags, ProtocolFlags, StoreTlsFlags, TlsF
 /// Berth keeps keys in a replicated store that speaks etcd's v2 API, runs containers behind the Docker Engine API, and
 /// registers every running container's address in the store under /services/NAME/PORT-PROTOCOL.
 ///
-/// Begin with `berth demo`, or run `berth dev` and use curl, docker and, with ETCDCTL_API=2, etcdctl on it.
+/// Start with `berth demo`, or run `berth dev` and use curl, docker and etcdctl (with ETCDCTL_API=2) against it.
 #[derive(Debug, Parser)]
 #[command(name = "berth", version, max_term_width = 110)]
 #[command(mut_args = env_vars::prefix_flag, mut_subcommands = env_vars::prefix_command)]
@@ -104,10 +104,10 @@ pub(crate) struct Cli {
     pub(crate) command: Command,
 }
 
-/// What every client command takes.
+/// Flags shared by all client commands.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct GlobalFlags {
-    /// Members of the store, separated by commas
+    /// Store endpoints, comma-separated
     #[arg(
         long,
         visible_alias = "endpoint",
@@ -118,10 +118,10 @@ pub(crate) struct GlobalFlags {
         help_heading = "Connections"
     )]
     pub(crate) endpoints: String,
-    /// Domain whose SRV records (_etcd-client._tcp) name the members, in place of --endpoints
+    /// Domain whose SRV records (_etcd-client._tcp) list the members, instead of --endpoints
     #[arg(long, global = true, value_name = "DOMAIN", help_heading = "Connections")]
     pub(crate) discovery_srv: Option<String>,
-    /// DNS server for the records; those of /etc/resolv.conf unless given
+    /// DNS server for the SRV lookup; defaults to those in /etc/resolv.conf
     #[arg(
         long,
         global = true,
@@ -130,7 +130,7 @@ pub(crate) struct GlobalFlags {
         help_heading = "Connections"
     )]
     pub(crate) dns_server: Option<SocketAddr>,
-    /// The engine: unix:///path or tcp://host:port, the latter with --tlsverify as a rule
+    /// Engine address: unix:///path or tcp://host:port, the latter usually with --tlsverify
     #[arg(
         short = 'H',
         long,
@@ -141,15 +141,15 @@ pub(crate) struct GlobalFlags {
         help_heading = "Connections"
     )]
     pub(crate) host: String,
-    /// Whether --host stands on the command line.
+    /// Whether --host was given on the command line.
     #[arg(skip)]
     pub(crate) host_typed: bool,
-    /// Whether --endpoints does.
+    /// Whether --endpoints was given on the command line.
     #[arg(skip)]
     pub(crate) endpoints_typed: bool,
     #[command(flatten)]
     pub(crate) tls: ApiTls,
-    /// Text for people, text with the numbers of a key, or JSON documents
+    /// Output format: text, text with key metadata, or JSON
     #[arg(
         short = 'o',
         long = "output",
@@ -161,25 +161,25 @@ pub(crate) struct GlobalFlags {
         help_heading = "Connections"
     )]
     pub(crate) format: Format,
-    /// The format of what has no numbers of a key.
+    /// Output format for commands that print no key metadata.
     #[arg(skip)]
     pub(crate) output: Output,
 }
 
-/// The formats that people can ask for.
+/// The values of `--output`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
     /// Lines and tables.
     #[value(alias = "simple")]
     Text,
-    /// A key with its indexes and TTL; lines and tables of everything else.
+    /// Like text, but keys are printed with their indexes and TTL.
     Extended,
     /// JSON documents.
     Json,
 }
 
 impl Format {
-    /// The format of what has no numbers of a key.
+    /// The output format for commands that print no key metadata.
     pub(crate) fn output(self) -> Output {
         match self {
             Self::Text | Self::Extended => Output::Text,
@@ -188,7 +188,7 @@ impl Format {
     }
 }
 
-/// How results are written.
+/// Output format of results.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Output {
     /// Lines and tables.
@@ -232,11 +232,11 @@ pub(crate) enum Command {
     Ls(LsArgs),
     Watch(WatchArgs),
     Mk(MkArgs),
-    /// Make a directory
+    /// Create a directory
     Mkdir(DirArgs),
-    /// Make a directory, or give the key a new time to live
+    /// Create a directory, or set a new TTL if the key exists
     Setdir(DirArgs),
-    /// Give a directory a new time to live
+    /// Set a new TTL on a directory
     Updatedir(DirArgs),
     Update(UpdateArgs),
     Rmdir(RmdirArgs),
@@ -267,7 +267,7 @@ pub(crate) enum Command {
     ///
     /// For bash: `berth completion bash > /etc/bash_completion.d/berth`
     Completion {
-        /// The shell
+        /// Shell to generate the script for
         #[arg(value_enum)]
         shell: clap_complete::Shell,
     },
@@ -284,7 +284,8 @@ mod tests {
         Cli::command().debug_assert();
     }
 
-    /// Flags that client commands have, too, or that docker names otherwise.
+    /// Flags whose environment variable is not `BERTH_<FLAG>`, because client commands have the same flag or
+    /// docker uses another name.
     const IRREGULAR_ENV_VARS: [&str; 11] = [
         "ca-file=ETCDCTL_CA_FILE",
         "cert-file=ETCDCTL_CERT_FILE",

@@ -1,4 +1,4 @@
-//! The time since the start of the machine, which also counts while the machine sleeps.
+//! Time since boot (`CLOCK_BOOTTIME`), which keeps counting during system suspend.
 
 use std::io;
 use std::ops::Add;
@@ -13,23 +13,23 @@ use serde::{Deserialize, Serialize};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-/// A moment. All processes of a machine count alike.
+/// An instant on `CLOCK_BOOTTIME`, comparable across all processes of a machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct BootTime(Duration);
 
 impl BootTime {
-    /// This moment.
+    /// The current time.
     pub(crate) fn now() -> Self {
-        // The clock never stands before 0.
+        // The clock is never negative.
         Self(Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or_default())
     }
 
-    /// How long it is until then; nothing for a moment that has passed.
+    /// Time left until this instant; zero if it has passed.
     pub(crate) fn remaining(self) -> Duration {
         self.0.saturating_sub(Self::now().0)
     }
 
-    /// A descriptor that can be read from this moment on.
+    /// A timerfd that becomes readable at this instant.
     pub(crate) fn timer(self) -> io::Result<OwnedFd> {
         let timer = timerfd_create(
             TimerfdClockId::Boottime,
@@ -43,7 +43,7 @@ impl BootTime {
         Ok(timer)
     }
 
-    /// Returns at this moment, at once if it has passed.
+    /// Sleeps until this instant; returns immediately if it has passed.
     pub(crate) async fn reached(self) {
         let timer = self.timer().and_then(register);
         if let Ok(timer) = timer
@@ -51,12 +51,12 @@ impl BootTime {
         {
             return;
         }
-        // Out of descriptors: it comes too late by what the machine sleeps meanwhile.
+        // Out of file descriptors: fall back to a tokio timer, which does not count time spent in suspend.
         tokio::time::sleep(self.remaining()).await;
     }
 }
 
-/// Lets tasks wait until a descriptor can be read.
+/// Registers a file descriptor with tokio for read readiness.
 #[allow(
     deprecated,
     reason = "the safe constructor is unsound only for types that change their descriptor; those of timers and signals do not"

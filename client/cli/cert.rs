@@ -1,4 +1,4 @@
-//! `cert`: an authority and certificates that it signs; and those that a store makes for itself.
+//! `berth cert`: creates a CA and leaf certificates. Also generates a store's self-signed certificates.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -17,25 +17,25 @@ use crate::config_file::read_text_file;
 use crate::exit::{Failure, Outcome};
 use crate::terminal::print_line;
 
-/// The files of the authority.
+/// Base name of the CA's files.
 const CA_FILE_STEM: &str = "ca";
 const CA_NAME: &str = "berth authority";
 const CA_DAYS: u32 = 3_650;
 
-/// What a certificate is for if nothing was said: this machine, for itself.
+/// Default subject alternative names: the loopback name and addresses.
 const DEFAULT_SANS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
-/// Clocks differ: a certificate is valid from a little before it was made.
+/// Certificates are backdated by this much to tolerate clock skew.
 const CLOCK_SKEW: Duration = Duration::from_secs(300);
 
-/// Certificates that a store makes for itself are not renewed by it; nobody checks how old they are, except clients that were
-/// given them by hand.
+/// A store never renews its self-signed certificates. Their expiry is checked only by clients explicitly
+/// configured to trust them.
 const SELF_SIGNED_DAYS: u32 = 3_650;
 
 /// The longest common name that X.509 allows.
 const MAX_COMMON_NAME_BYTES: usize = 64;
 
-/// Makes what was asked for and says which files those are.
+/// Creates the requested certificate and prints the paths of the new files.
 pub(crate) fn run(args: CertArgs) -> Outcome {
     let created = match args.command {
         CertCommand::Ca(args) => create_ca(&args.dir, &args.name, args.days),
@@ -57,7 +57,7 @@ pub(crate) fn run(args: CertArgs) -> Outcome {
     Ok(0)
 }
 
-/// A certificate and its key, in files that are named after it.
+/// Paths of a certificate and its private key.
 struct CertFiles {
     cert: PathBuf,
     key: PathBuf,
@@ -75,7 +75,7 @@ impl CertFiles {
     fn write(self, cert: &str, key: &str) -> anyhow::Result<Vec<PathBuf>> {
         create_private_file(&self.key, key)?;
         if let Err(error) = create_private_file(&self.cert, cert) {
-            // It was made just now, and is of no use alone.
+            // The key that was just written is useless without its certificate.
             drop(fs::remove_file(&self.key));
             return Err(error);
         }
@@ -83,7 +83,7 @@ impl CertFiles {
     }
 }
 
-/// Makes a file for its owner alone. One that is there is left alone.
+/// Creates a file with mode 0600; fails if it already exists.
 fn create_private_file(path: &Path, text: &str) -> anyhow::Result<()> {
     let created = File::options()
         .write(true)
@@ -92,9 +92,9 @@ fn create_private_file(path: &Path, text: &str) -> anyhow::Result<()> {
         .open(path);
     let mut file = match created {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-            bail!("{} is there already, and is not overwritten", path.display())
+            bail!("{} already exists and will not be overwritten", path.display())
         }
-        created => created.with_context(|| format!("cannot make {}", path.display()))?,
+        created => created.with_context(|| format!("cannot create {}", path.display()))?,
     };
     let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
     written.with_context(|| format!("cannot write {}", path.display()))
@@ -102,7 +102,7 @@ fn create_private_file(path: &Path, text: &str) -> anyhow::Result<()> {
 
 fn create_private_dir(dir: &Path) -> anyhow::Result<()> {
     let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
-    created.with_context(|| format!("cannot make {}", dir.display()))
+    created.with_context(|| format!("cannot create {}", dir.display()))
 }
 
 fn create_ca(dir: &Path, name: &str, days: u32) -> anyhow::Result<Vec<PathBuf>> {
@@ -120,7 +120,7 @@ fn create_ca(dir: &Path, name: &str, days: u32) -> anyhow::Result<Vec<PathBuf>> 
     CertFiles::new(dir, CA_FILE_STEM).write(&cert.pem(), &key.serialize_pem())
 }
 
-/// The authority of a directory, made if there is none; and the files that were made.
+/// Loads the directory's CA, creating it if missing. Also returns the files created.
 fn load_or_create_ca(dir: &Path) -> anyhow::Result<(Issuer<'static, KeyPair>, Vec<PathBuf>)> {
     let CertFiles { cert, key } = CertFiles::new(dir, CA_FILE_STEM);
     let created = if cert.exists() || key.exists() {
@@ -128,12 +128,12 @@ fn load_or_create_ca(dir: &Path) -> anyhow::Result<(Issuer<'static, KeyPair>, Ve
     } else {
         create_ca(dir, CA_NAME, CA_DAYS)?
     };
-    let read = |path: &Path| {
-        read_text_file(path).with_context(|| format!("cannot read the authority's {}", path.display()))
-    };
-    let pair = KeyPair::from_pem(&read(&key)?).with_context(|| format!("{} is no key", key.display()))?;
+    let read =
+        |path: &Path| read_text_file(path).with_context(|| format!("cannot read CA file {}", path.display()));
+    let pair =
+        KeyPair::from_pem(&read(&key)?).with_context(|| format!("{} is not a valid key", key.display()))?;
     let issuer = Issuer::from_ca_cert_pem(&read(&cert)?, pair);
-    let issuer = issuer.with_context(|| format!("{} is no authority", cert.display()))?;
+    let issuer = issuer.with_context(|| format!("{} is not a valid CA certificate", cert.display()))?;
     Ok((issuer, created))
 }
 
@@ -144,7 +144,7 @@ fn create_leaf(
 ) -> anyhow::Result<Vec<PathBuf>> {
     let name = args.name.as_deref().unwrap_or(kind);
     if name == CA_FILE_STEM || name.ends_with("-key") || name.starts_with('.') || name.contains('/') {
-        bail!("--name {name:?}: files cannot be named after it");
+        bail!("--name {name:?}: not usable as a file name");
     }
     let mut hosts: Vec<String> = args.hosts.iter().map(|host| host.trim().to_owned()).collect();
     hosts.retain(|host| !host.is_empty());
@@ -155,7 +155,7 @@ fn create_leaf(
     let mut params = params(hosts, uses)?;
     set_name_and_validity(&mut params, name, args.days)?;
     params.use_authority_key_identifier_extension = true;
-    // What is refused has made no authority.
+    // Create the CA only after validation, so invalid arguments leave no files behind.
     create_private_dir(&args.dir)?;
     let (issuer, mut files) = load_or_create_ca(&args.dir)?;
     let key = KeyPair::generate()?;
@@ -173,20 +173,20 @@ fn params(hosts: Vec<String>, uses: &[ExtendedKeyUsagePurpose]) -> anyhow::Resul
     Ok(params)
 }
 
-/// Its common name, and how long it is valid.
+/// Sets the certificate's common name and validity period.
 fn set_name_and_validity(params: &mut CertificateParams, name: &str, days: u32) -> anyhow::Result<()> {
     if name.is_empty() || name.len() > MAX_COMMON_NAME_BYTES {
         bail!("--name {name:?}: it must have 1 to {MAX_COMMON_NAME_BYTES} bytes");
     }
     params.distinguished_name.push(DnType::CommonName, name);
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    let now = date_time_ymd(1970, 1, 1) + now.context("the clock stands before 1970")?;
+    let now = date_time_ymd(1970, 1, 1) + now.context("the system clock is before 1970")?;
     params.not_before = now - CLOCK_SKEW;
     params.not_after = now + Duration::from_secs(u64::from(days) * 86_400);
     Ok(())
 }
 
-/// The certificate and the key that a store made for itself in this directory, made now if they are missing.
+/// Returns the paths of a store's self-signed certificate and key in `dir`, generating them if missing.
 pub(crate) fn ensure_self_signed(dir: &Path, hosts: &[String]) -> anyhow::Result<(PathBuf, PathBuf)> {
     let pair = CertFiles::new(dir, "cert");
     let (cert, key) = (pair.cert, dir.join("key.pem"));
@@ -200,7 +200,7 @@ pub(crate) fn ensure_self_signed(dir: &Path, hosts: &[String]) -> anyhow::Result
         set_name_and_validity(&mut params, "berth", SELF_SIGNED_DAYS)?;
         let key_pair = KeyPair::generate()?;
         let signed = params.self_signed(&key_pair)?;
-        // A start that was cut short may have left one of them.
+        // An interrupted startup may have left one of the two files.
         for path in [&cert, &key] {
             match fs::remove_file(path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -239,7 +239,7 @@ mod tests {
                 "{name:?}"
             );
         }
-        assert!(!dir.exists(), "what is refused makes nothing");
+        assert!(!dir.exists(), "a rejected name creates no files");
         let long = "x".repeat(65);
         let mut params = CertificateParams::default();
         assert!(set_name_and_validity(&mut params, &long, 1).is_err());

@@ -1,4 +1,4 @@
-//! A command that runs while something is held for it: a lock, or the keys of a service.
+//! Runs a command for as long as a lock or a service registration is held.
 //!
 //! ```text
 //! shell ─── berth lock ─── guard ─── command ─── …
@@ -7,13 +7,15 @@
 //!             └─ Hold, Signal ─┘
 //! ```
 //!
-//! `berth lock` can be killed, be stopped or hang in its network, and the command must end all the same before somebody else gets
-//! the lock. So another process has the command, which knows nothing but until when the lock is held: the guard.
+//! The command must stop before another client acquires the lock, even if `berth lock` is killed, suspended
+//! or blocked on the network. So a separate process, the guard, supervises the command and knows only the
+//! lock's expiry time.
 //!
-//! The command stays in the process group of `berth lock`. A terminal thus takes both for one job, with all that stands beside them
-//! in a pipe: Ctrl-C, Ctrl-Z and `fg` reach them as ever, and a pager behind the pipe can read keys. With a group of its own, the
-//! command would have to be given the terminal, and the pager would lose it. What belongs to the command is therefore told by
-//! descent: the guard is a subreaper, the parent of every process below it that loses its own, so that daemons stay below it, too.
+//! The command stays in the process group of `berth lock`, so the terminal treats both, and the rest of their
+//! pipeline, as one job: Ctrl-C, Ctrl-Z and `fg` work as usual, and a downstream pager can read the keyboard.
+//! In its own group the command would have to take the terminal away from the pager. The command's processes
+//! are therefore identified by ancestry: the guard is a subreaper, so orphans, including daemons, remain its
+//! descendants.
 
 mod guard;
 mod process_tree;
@@ -44,41 +46,41 @@ use crate::lease::Lease;
 pub(crate) use guard::{GUARD_SUBCOMMAND, run as guard};
 pub(crate) use signals::{ReceivedSignal, Signals};
 
-/// Longest message between the two.
+/// Maximum size of a message to or from the guard process.
 const MAX_MESSAGE_BYTES: usize = 1024;
 
-/// Pause between two tries to end what a guard has left.
+/// Delay between attempts to kill the processes left by a failed guard.
 const KILL_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What a guard is told.
+/// A message to the guard process.
 #[derive(Debug, Serialize, Deserialize)]
 enum GuardMessage {
-    /// What the command needs is held by this lease.
+    /// The lock was acquired or renewed with this lease.
     Hold(Lease),
-    /// The command gets a signal, or has got it already.
+    /// A signal for the command; `is_sent` if the command has already received it.
     Signal { number: i32, is_sent: bool },
-    /// What the command needs is lost.
+    /// The lock was lost.
     Lose,
 }
 
-/// What a guard says.
+/// The guard process's final report.
 #[derive(Debug, Serialize, Deserialize)]
 enum GuardReport {
-    /// The command could not be started, by the system's number of the error.
+    /// The command failed to start, with this errno.
     NotStarted(i32),
     Ended(CommandExit),
 }
 
-/// The end of a command with all that had to end with it.
+/// The command's exit, reported once all processes that had to stop with it are gone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CommandExit {
-    /// As a shell has it.
+    /// Shell-style exit code.
     pub(crate) code: u8,
-    /// It was ended, as what it needs was not held any more.
+    /// The command was terminated because its lock was no longer held.
     pub(crate) is_cut: bool,
 }
 
-/// A running command. Dropping it ends the command.
+/// A running command, terminated on drop.
 pub(crate) struct Child {
     program: OsString,
     process: Cell<Option<std::process::Child>>,
@@ -87,7 +89,8 @@ pub(crate) struct Child {
 }
 
 impl Child {
-    /// Starts a command with further variables. With a lease it ends in time before that does.
+    /// Starts a command with extra environment variables. With a lease, the command is terminated before the
+    /// lease expires.
     pub(crate) fn start(
         program: &OsString,
         args: &[OsString],
@@ -102,17 +105,17 @@ impl Child {
         )?;
         send_stdin_and_lease(&ours, lease)?;
         if lease.is_some() {
-            // What is below a guard that somebody kills is found below this process.
+            // If the guard is killed, its descendants are reparented to this process.
             nix::sys::prctl::set_child_subreaper(true)?;
         }
         let variables = variables.iter().map(|(name, value)| (name, value));
         let mut guard = Command::new("/proc/self/exe");
         guard.arg0("berth").arg(GUARD_SUBCOMMAND).arg(program).args(args);
         let process = guard.envs(variables).stdin(Stdio::from(theirs)).spawn();
-        // With it goes our copy of the other end.
+        // Dropping the `Command` closes our copy of the guard's end of the socket.
         drop(guard);
         let process = process.map_err(|error| {
-            let text = "the process that guards the command cannot be started";
+            let text = "cannot start the command's guard process";
             Failure::new(FAILED, anyhow::Error::new(error).context(text))
         })?;
         let guard = std::os::unix::net::UnixStream::from(ours);
@@ -125,18 +128,18 @@ impl Child {
         })
     }
 
-    /// What the command needs is held longer.
+    /// Passes a renewed lease to the guard.
     pub(crate) fn set_lease(&self, lease: Lease) {
         self.lease.set(Some(lease));
         self.send_to_guard(&GuardMessage::Hold(lease));
     }
 
-    /// What the command needs is lost: it has to end soon.
+    /// Notifies the guard that the lock is lost, so the command must stop soon.
     pub(crate) fn notify_lease_lost(&self) {
         self.send_to_guard(&GuardMessage::Lose);
     }
 
-    /// Hands a signal on to the command.
+    /// Forwards a signal to the command.
     pub(crate) fn forward_signal(&self, received: ReceivedSignal) {
         self.send_to_guard(&GuardMessage::Signal {
             number: received.signal as i32,
@@ -145,13 +148,13 @@ impl Child {
     }
 
     fn send_to_guard(&self, message: &GuardMessage) {
-        // Numbers and names only: always a document. A guard that has ended needs no orders, and one that is stopped for so long that
-        // there is no room has missed the end of the lease.
+        // Serializing plain numbers and names cannot fail. Write errors are ignored: the guard has either
+        // exited, or been stopped long enough to fill the socket buffer and miss the lease expiry.
         let message = serde_json::to_vec(message).unwrap_or_default();
         drop(self.guard.try_write(&message));
     }
 
-    /// Waits for the end of the command. It may be dropped and called again.
+    /// Waits for the command to exit. Cancel-safe.
     pub(crate) async fn exited(&self) -> Result<CommandExit, Failure> {
         let guard_report = tokio::select! {
             guard_report = self.receive_report() => guard_report?,
@@ -177,17 +180,17 @@ impl Child {
             None if self.lease.get().is_some() => {
                 kill_descendants().await;
                 let text =
-                    "the process that guards the command has ended, or does not answer: all was killed";
+                    "the command's guard process exited or is not responding: all processes were killed";
                 Err(Failure::new(FAILED, anyhow::Error::msg(text)))
             }
             None => {
-                let text = "the process that guards the command has ended, the command may run on";
+                let text = "the command's guard process exited; the command may still be running";
                 Err(Failure::new(FAILED, anyhow::Error::msg(text)))
             }
         }
     }
 
-    /// The next message of the guard; none if it has ended.
+    /// Receives the guard's next message, or `None` if it has exited.
     async fn receive_report(&self) -> io::Result<Option<GuardReport>> {
         let mut message = [0; MAX_MESSAGE_BYTES];
         loop {
@@ -196,14 +199,14 @@ impl Child {
                 Ok(0) => return Ok(None),
                 Ok(length) => return Ok(Some(serde_json::from_slice(&message[..length])?)),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                // It was killed with an order that it had not read.
+                // The guard was killed with an unread message in its socket.
                 Err(error) if error.kind() == io::ErrorKind::ConnectionReset => return Ok(None),
                 Err(error) => return Err(error),
             }
         }
     }
 
-    /// Returns when the guard should have ended everything.
+    /// Resolves at the deadline by which the guard should have killed all processes.
     async fn overdue(&self) {
         loop {
             let Some(lease) = self.lease.get() else {
@@ -216,7 +219,7 @@ impl Child {
         }
     }
 
-    /// The guard is not to stay as a zombie. It ends with its last word, so this takes no time.
+    /// Reaps the guard. It exits right after its last message, so this does not block.
     fn reap_guard(&self) {
         if let Some(mut process) = self.process.take() {
             drop(process.wait());
@@ -224,7 +227,8 @@ impl Child {
     }
 }
 
-/// Begins the talk with a guard: it gets our standard input for the command, for its own is this socket.
+/// Sends the guard its first message, passing our stdin for the command via `SCM_RIGHTS`; the guard's own
+/// stdin is this socket.
 fn send_stdin_and_lease(guard: &OwnedFd, lease: Option<Lease>) -> io::Result<()> {
     let input = io::stdin();
     let descriptors = [input.as_fd()];
@@ -236,16 +240,16 @@ fn send_stdin_and_lease(guard: &OwnedFd, lease: Option<Lease>) -> io::Result<()>
     Ok(())
 }
 
-/// Kills everything below this process, until nothing is left.
+/// Kills this process's descendants until none are left.
 async fn kill_descendants() {
     while let Ok(remaining) = process_tree::descendants(std::process::id())
         && !remaining.is_empty()
     {
         for process in remaining {
-            // It may have ended just now.
+            // The process may have just exited.
             let _ = kill(Pid::from_raw(process), Signal::SIGKILL);
         }
-        // What has lost its parent is ours, and stays until it is asked for.
+        // Orphans are reparented to this process and stay zombies until reaped.
         while let Ok(Some(_)) = rustix::process::wait(rustix::process::WaitOptions::NOHANG) {}
         tokio::time::sleep(KILL_RETRY_INTERVAL).await;
     }

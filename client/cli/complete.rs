@@ -1,4 +1,4 @@
-//! Completion in shells: words of the command line, and names that engine and store know just then.
+//! Shell completion for commands and flags, and for names fetched live from the engine and store.
 
 use std::ffi::OsStr;
 use std::time::Duration;
@@ -14,13 +14,13 @@ use crate::exit::Failure;
 use crate::keys::kv::Session;
 use berth_discovery::announce::services_directory;
 
-/// The variable by which a shell asks.
+/// Environment variable that the shell sets to request completions.
 const COMPLETE_ENV_VAR: &str = "COMPLETE";
 
-/// How long somebody waits who has pressed a key.
+/// Timeout for fetching candidates; short because the user is waiting at the prompt.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Answers a shell that asks, and ends the process then.
+/// If the shell requested completions, prints them and exits.
 pub(crate) fn handle_request() {
     if std::env::var_os(COMPLETE_ENV_VAR).is_some() {
         clap_complete::CompleteEnv::with_factory(command)
@@ -29,11 +29,11 @@ pub(crate) fn handle_request() {
     }
 }
 
-/// What a shell has to read once.
+/// The completion script for the shell to source.
 pub(crate) fn script(shell: clap_complete::Shell) -> Vec<u8> {
     let mut script = Vec::new();
     if let Some(completer) = Shells::builtins().completer(&shell.to_string()) {
-        // Nothing is written but to memory.
+        // Writing to a `Vec` cannot fail.
         drop(completer.write_registration(COMPLETE_ENV_VAR, "berth", "berth", "berth", &mut script));
     }
     script
@@ -65,12 +65,12 @@ fn add_completer(argument: Arg) -> Arg {
     }
 }
 
-/// Whoever cannot be asked knows no names.
+/// Fetches completion candidates; returns none on error or timeout.
 fn fetch_candidates(
     names: impl AsyncFnOnce(Cli) -> Result<Vec<String>, Failure>,
 ) -> Vec<CompletionCandidate> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    // The settings are those of any command: variables and the settings file.
+    // Parse a dummy command to pick up the settings from the environment and the config file.
     let cli = Cli::try_parse_from(["berth", "version"]);
     let (Ok(runtime), Ok(cli)) = (runtime, cli) else {
         return Vec::new();
@@ -132,7 +132,7 @@ fn networks() -> Vec<CompletionCandidate> {
     })
 }
 
-/// What is registered, below the prefix that the environment sets.
+/// Registered services, under the prefix set in the environment.
 fn services() -> Vec<CompletionCandidate> {
     let lookup = Cli::try_parse_from(["berth", "lookup", "x"]).map(|cli| cli.command);
     let Ok(args::Command::Lookup(lookup)) = lookup else {
@@ -148,7 +148,7 @@ fn services() -> Vec<CompletionCandidate> {
     })
 }
 
-/// The keys of the directory that was typed so far.
+/// Completes keys in the directory typed so far.
 fn keys(typed: &OsStr) -> Vec<CompletionCandidate> {
     let typed = typed.to_string_lossy().into_owned();
     let directory = typed
@@ -161,7 +161,7 @@ fn keys(typed: &OsStr) -> Vec<CompletionCandidate> {
         let name = |node: &berth_wire::etcd::Node| {
             let end = if node.dir { "/" } else { "" };
             let key = format!("{}{end}", node.key);
-            // As it was begun: with a slash in front or without.
+            // Keep or omit the leading slash to match the typed prefix.
             if typed.starts_with('/') || typed.is_empty() {
                 key
             } else {

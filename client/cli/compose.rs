@@ -1,4 +1,4 @@
-//! `berth compose`: finds the project, asks `berth-compose` for a plan, and carries it out.
+//! `berth compose`: loads the project, gets a plan from `berth-compose`, and executes it.
 
 mod down;
 mod events;
@@ -27,11 +27,11 @@ use crate::terminal::{confirm_removal, report};
 use executor::PlanExecutor;
 use files::LocalEnvironment;
 
-/// The project that a command is about.
+/// The project that a command operates on, with its engine client.
 struct ProjectContext {
     client: EngineClient,
     name: String,
-    /// What its files say; without files the labels of its containers are enough for most commands.
+    /// The parsed compose files; without them, container labels are enough for most commands.
     project: Option<Project>,
 }
 
@@ -108,7 +108,7 @@ pub(crate) async fn run(global: &GlobalFlags, args: ComposeArgs) -> Outcome {
     }
 }
 
-/// Commands for what is there already.
+/// Runs the commands that operate on existing containers.
 async fn on_existing(global: &GlobalFlags, context: ProjectContext, command: ComposeCommand) -> Outcome {
     match command {
         ComposeCommand::Down(args) => down::down(&context, &args).await,
@@ -161,7 +161,7 @@ async fn on_existing(global: &GlobalFlags, context: ProjectContext, command: Com
     }
 }
 
-/// How things are shown; `COMPOSE_ANSI` and `COMPOSE_PROGRESS` say it, too.
+/// The progress style, from flags or from `COMPOSE_ANSI` and `COMPOSE_PROGRESS`.
 fn progress_style(args: &ComposeArgs) -> ProgressMode {
     let flag_or_env = |flag: &Option<String>, name: &str| flag.clone().or_else(|| std::env::var(name).ok());
     let ansi = flag_or_env(&args.ansi, "COMPOSE_ANSI");
@@ -186,7 +186,7 @@ fn load_options(args: &ComposeArgs) -> Result<LoadOptions, Failure> {
     })
 }
 
-/// Reads the files, and tells what was noticed.
+/// Loads the compose files and prints their warnings.
 fn project(load_options: &LoadOptions, services: &[String]) -> Result<Project, Failure> {
     let load_options = LoadOptions {
         services: services.to_vec(),
@@ -201,7 +201,7 @@ fn project(load_options: &LoadOptions, services: &[String]) -> Result<Project, F
 
 impl ProjectContext {
     fn new(client: EngineClient, load_options: &LoadOptions) -> Result<Self, Failure> {
-        // All profiles: what runs is meant, however it was started.
+        // Enable all profiles, to cover running containers regardless of the profile that started them.
         let all = LoadOptions {
             profiles: vec!["*".to_owned()],
             ..load_options.clone()
@@ -238,7 +238,7 @@ impl ProjectContext {
         fetch_resources(&self.client, &self.name, None).await
     }
 
-    /// Refuses names that neither a file nor a container has.
+    /// Rejects service names that match neither the compose files nor a container.
     fn check_services(&self, services: &[String], resources: &ExistingResources) -> Result<(), Failure> {
         let is_known = |name: &String| {
             let project = self.project.as_ref();
@@ -274,7 +274,7 @@ impl ProjectContext {
     }
 }
 
-/// What the engine has of a project, and the ids of the images that it needs.
+/// Fetches a project's existing resources from the engine, and the IDs of the images it needs.
 async fn fetch_resources(
     client: &EngineClient,
     name: &str,
@@ -299,7 +299,7 @@ async fn fetch_resources(
     })
 }
 
-/// The ids of images by their names; those that are not here are left out.
+/// Maps image names to IDs, omitting images that are not present locally.
 async fn image_ids(
     client: &EngineClient,
     project: Option<&Project>,

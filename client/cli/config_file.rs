@@ -1,7 +1,7 @@
-//! `--config FILE`: the flags of a server from a TOML file. A flag counts before a variable, and a variable before the file. For
-//! a store etcd's variables come last.
+//! `--config FILE`: reads a server's flags from a TOML file. Flags override environment variables, which
+//! override the file. For a store, etcd's variables have the lowest precedence.
 //!
-//! The keys are the names of the flags, all on one level: `listen-client = ["127.0.0.1:2379"]`.
+//! The keys are the flag names, all at the top level: `listen-client = ["127.0.0.1:2379"]`.
 
 use std::ffi::OsString;
 use std::ops::Range;
@@ -14,18 +14,18 @@ use toml::de::{DeTable, DeValue};
 
 use crate::args::{self, Cli};
 
-/// The longest file that is read; one with every flag stays far below.
+/// Maximum config file size; a file that sets every flag is far smaller.
 pub(crate) const MAX_FILE_BYTES: u64 = 1 << 20;
 
-/// Flags that make no sense in a file.
+/// Flags that are not allowed in a config file.
 const COMMAND_LINE_ONLY_FLAGS: [&str; 3] = ["config", "help", "version"];
 
-/// Why there is nothing to do.
+/// An error from parsing the command line or the config file.
 #[derive(Debug)]
 pub(crate) enum ConfigError {
-    /// The words make no sense, or ask for help.
+    /// The arguments are invalid or request help.
     Arguments(clap::Error),
-    /// The file cannot be used; the text names file, line and key.
+    /// The config file is invalid; the message names the file, line and key.
     File(String),
 }
 
@@ -35,7 +35,7 @@ impl From<clap::Error> for ConfigError {
     }
 }
 
-/// Reads the words, the environment and the file that they name.
+/// Parses the arguments, the environment and the config file.
 pub(crate) fn parse(argv: &[OsString]) -> Result<Cli, ConfigError> {
     // The parser is chosen before the file is read: a pipe can be read only once.
     let single = || args::fast_parser::parser_for(argv);
@@ -76,7 +76,8 @@ fn with_settings(cli: Cli, parser: impl FnOnce() -> Command, argv: &[OsString]) 
     Ok(with_sources(command.try_get_matches_from(argv)?)?)
 }
 
-/// The words, and whether those that mean two things were typed: a variable for clients moves no server.
+/// Builds the `Cli` and records whether `--host` and `--endpoints` came from the command line, so that client
+/// environment variables do not reconfigure a server.
 fn with_sources(matches: ArgMatches) -> Result<Cli, clap::Error> {
     let mut cli = Cli::from_arg_matches(&matches)?;
     let typed = |name| matches.value_source(name) == Some(ValueSource::CommandLine);
@@ -85,7 +86,7 @@ fn with_sources(matches: ArgMatches) -> Result<Cli, clap::Error> {
     Ok(cli)
 }
 
-/// The server that is started, and its file.
+/// The server subcommand being run, if any, and its config file.
 fn server_and_config_file(cli: &Cli) -> Option<(&'static str, Option<&Path>)> {
     let (server, file) = if let args::Command::Dev(args) = &cli.command {
         ("dev", &args.config)
@@ -99,7 +100,7 @@ fn server_and_config_file(cli: &Cli) -> Option<(&'static str, Option<&Path>)> {
     Some((server, file.as_deref()))
 }
 
-/// What etcd's variables say to a store: `ETCD_` and the name of the flag, here or there.
+/// Reads store settings from `ETCD_<FLAG>` variables, under either Berth's or etcd's flag name.
 fn etcd_settings(
     command: &Command,
     variable: impl Fn(&str) -> Option<String>,
@@ -120,33 +121,30 @@ fn etcd_settings(
     Ok(defaults)
 }
 
-/// A file of settings as text.
+/// Reads a config file, enforcing the size limit.
 pub(crate) fn read(file: &Path) -> Result<String, String> {
     let with_path = |error: std::io::Error| format!("{}: {error}", file.display());
     let length = std::fs::metadata(file).map_err(with_path)?.len();
     if length > MAX_FILE_BYTES {
-        return Err(format!(
-            "{}: it is longer than any file of settings",
-            file.display()
-        ));
+        return Err(format!("{}: config file exceeds the size limit", file.display()));
     }
     read_text_file(file).map_err(with_path)
 }
 
-/// A file that a person has written.
+/// Reads a user-edited UTF-8 file, handling a byte order mark.
 pub(crate) fn read_text_file(file: &Path) -> std::io::Result<String> {
     let bytes = unmarked(std::fs::read(file)?);
-    String::from_utf8(bytes).map_err(|_| std::io::Error::other("it is not text in UTF-8"))
+    String::from_utf8(bytes).map_err(|_| std::io::Error::other("it is not valid UTF-8"))
 }
 
-/// The value of the file stands in where neither a flag nor a variable is given. clap keeps defaults for as long as the
-/// process runs, and this is done once in it.
+/// Makes the file's value the flag's default. clap needs a `'static` string; leaking is fine because this
+/// runs once per process.
 fn with_default(arg: Arg, value: String) -> Arg {
     let value: &'static str = value.leak();
     arg.default_value(value)
 }
 
-/// The flags that a file sets, by their ids, with their values as a flag would have them.
+/// Parses a config file into pairs of flag ID and value, in command-line syntax.
 fn settings(
     command: &Command,
     server: &str,
@@ -181,7 +179,7 @@ fn settings(
     Ok(defaults)
 }
 
-/// The value as a flag would have it.
+/// Converts a TOML value to command-line syntax.
 pub(crate) fn to_flag_value(value: &DeValue<'_>, arg: &Arg) -> Result<String, &'static str> {
     let switch = matches!(arg.get_action(), ArgAction::SetTrue);
     match value {
@@ -192,7 +190,7 @@ pub(crate) fn to_flag_value(value: &DeValue<'_>, arg: &Arg) -> Result<String, &'
         DeValue::Array(list) => {
             let items = list.iter().map(|item| {
                 let text = item.get_ref().as_str().filter(|text| !text.contains(','));
-                let text = text.ok_or("it must be a list of texts without commas")?;
+                let text = text.ok_or("it must be a list of strings without commas")?;
                 Ok(text.to_owned())
             });
             Ok(items.collect::<Result<Vec<_>, &str>>()?.join(","))
@@ -201,11 +199,11 @@ pub(crate) fn to_flag_value(value: &DeValue<'_>, arg: &Arg) -> Result<String, &'
         | DeValue::Float(_)
         | DeValue::Boolean(_)
         | DeValue::Datetime(_)
-        | DeValue::Table(_) => Err("it must be a text, a number, or a list of texts"),
+        | DeValue::Table(_) => Err("it must be a string, a number, or a list of strings"),
     }
 }
 
-/// What the flag itself says to the value.
+/// Validates a value with the flag's own parser.
 pub(crate) fn validate_value(arg: &Arg, value: &str) -> Result<(), String> {
     if matches!(arg.get_action(), ArgAction::SetTrue) {
         return Ok(());
@@ -264,7 +262,7 @@ mod tests {
             ])
         );
         let invalid = |name: &str| (name == "ETCD_SNAPSHOT_COUNT").then(|| "x".to_owned());
-        let error = etcd_settings(&Cli::command(), invalid).expect_err("a refusal");
+        let error = etcd_settings(&Cli::command(), invalid).expect_err("an error");
         assert!(error.starts_with("ETCD_SNAPSHOT_COUNT: "), "{error}");
     }
 
@@ -294,7 +292,7 @@ mod tests {
             (
                 "store",
                 "name = 1.5",
-                "f line 1: name: it must be a text, a number, or a list of texts",
+                "f line 1: name: it must be a string, a number, or a list of strings",
             ),
             (
                 "store",
@@ -309,7 +307,7 @@ mod tests {
             (
                 "store",
                 "listen-client = [1]",
-                "f line 1: listen-client: it must be a list of texts without commas",
+                "f line 1: listen-client: it must be a list of strings without commas",
             ),
         ] {
             assert_eq!(parsed(server, text), expected);

@@ -1,6 +1,6 @@
-//! etcd's file of settings: YAML, with the flags by their names, and those of TLS in two groups.
+//! Parses etcd's YAML config file: keys are flag names, with the TLS flags in two nested groups.
 //!
-//! Anchors and aliases are refused: no such file needs them, and with them a few lines could mean gigabytes.
+//! Anchors and aliases are rejected: config files do not need them, and they let a few lines expand to gigabytes.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use saphyr_parser::{Event, Parser, ScalarStyle, ScanError, Span};
 use crate::args::etcd::Setting;
 use crate::config_file;
 
-/// Groups of settings, and what is put before the names in them to get those of the flags.
+/// Nested groups, each with the prefix that turns its keys into flag names.
 const GROUPS: [(&str, &str); 2] = [
     ("client-transport-security", ""),
     ("peer-transport-security", "peer-"),
@@ -26,29 +26,29 @@ pub(crate) fn load(file: &Path) -> Result<Vec<Setting>, String> {
     Ok(reader.settings)
 }
 
-/// What readers of such files go by.
+/// A simplified YAML event.
 #[derive(Debug)]
 pub(crate) enum Token {
-    /// A text; none for the empty value.
+    /// A scalar; `None` for null.
     Text(Option<String>),
-    /// A list begins.
+    /// Start of a list.
     List,
-    /// A mapping begins.
+    /// Start of a mapping.
     Mapping,
-    /// A list or a mapping ends.
+    /// End of a list or mapping.
     Close,
-    /// A document begins.
+    /// Start of a document.
     Document,
-    /// Nothing comes any more.
+    /// End of input.
     End,
 }
 
-/// The tokens of a file, one after the other.
+/// A stream of YAML tokens from a file.
 #[derive(Debug)]
 pub(crate) struct Tokens<'a, E> {
     file: &'a Path,
     events: E,
-    /// Where the last one was.
+    /// Line number of the last token.
     pub(crate) line: usize,
 }
 
@@ -66,12 +66,12 @@ impl<'a, 'i, E: Iterator<Item = Result<(Event<'i>, Span), ScanError>>> Tokens<'a
         }
     }
 
-    /// The error for what stands where the last token was.
+    /// Returns an error located at the last token's line.
     pub(crate) fn error<T>(&self, message: &str) -> Result<T, String> {
         Err(format!("{} line {}: {message}", self.file.display(), self.line))
     }
 
-    /// The next one; the file is at its end with [`Token::End`].
+    /// Returns the next token, or [`Token::End`] at end of file.
     pub(crate) fn next(&mut self) -> Result<Token, String> {
         loop {
             let Some(event) = self.events.next() else {
@@ -105,7 +105,8 @@ impl<'a, 'i, E: Iterator<Item = Result<(Event<'i>, Span), ScanError>>> Tokens<'a
         }
     }
 
-    /// Goes into the only document; false when it is empty. `is` says what else belongs there.
+    /// Enters the document's top-level mapping; returns false if the file is empty. `expected` is the error
+    /// message for any other content.
     pub(crate) fn enter_document(&mut self, expected: &str) -> Result<bool, String> {
         loop {
             match self.next()? {
@@ -117,17 +118,17 @@ impl<'a, 'i, E: Iterator<Item = Result<(Event<'i>, Span), ScanError>>> Tokens<'a
         }
     }
 
-    /// The end of the only document.
+    /// Checks that no second document follows.
     pub(crate) fn expect_end(&mut self) -> Result<(), String> {
         match self.next()? {
             Token::End => Ok(()),
             Token::Document | Token::Text(_) | Token::List | Token::Mapping | Token::Close => {
-                self.error("a second document begins")
+                self.error("unexpected second document")
             }
         }
     }
 
-    /// The texts of a list that has begun, separated by commas.
+    /// Reads the rest of an open list and joins its strings with commas.
     pub(crate) fn list(&mut self, key: &str) -> Result<String, String> {
         let mut texts: Vec<String> = Vec::new();
         loop {
@@ -135,7 +136,7 @@ impl<'a, 'i, E: Iterator<Item = Result<(Event<'i>, Span), ScanError>>> Tokens<'a
                 Token::Close => return Ok(texts.join(",")),
                 Token::Text(text) => texts.extend(text),
                 Token::List | Token::Mapping | Token::Document | Token::End => {
-                    return self.error(&format!("{key}: a list of texts belongs there"));
+                    return self.error(&format!("{key}: expected a list of strings"));
                 }
             }
         }
@@ -143,7 +144,7 @@ impl<'a, 'i, E: Iterator<Item = Result<(Event<'i>, Span), ScanError>>> Tokens<'a
 }
 
 impl<'i, E: Iterator<Item = Result<(Event<'i>, Span), ScanError>>> Reader<'_, E> {
-    /// The only document, which is empty or a mapping.
+    /// Parses the single document, which must be empty or a mapping.
     fn document(&mut self) -> Result<(), String> {
         if self.tokens.enter_document("settings are lines of NAME: VALUE")? {
             self.mapping(None)?;
@@ -152,14 +153,14 @@ impl<'i, E: Iterator<Item = Result<(Event<'i>, Span), ScanError>>> Reader<'_, E>
         Ok(())
     }
 
-    /// The settings of a mapping that has begun; of a group, with what is put before their names.
+    /// Reads the settings of an open mapping; inside a group, names get the group's prefix.
     fn mapping(&mut self, group: Option<(&str, &str)>) -> Result<(), String> {
         loop {
             let key = match self.tokens.next()? {
                 Token::Close => return Ok(()),
                 Token::Text(Some(key)) => key,
                 Token::Text(None) | Token::List | Token::Mapping | Token::Document | Token::End => {
-                    return self.tokens.error("a name belongs there");
+                    return self.tokens.error("expected a name");
                 }
             };
             let location = match group {
@@ -186,7 +187,7 @@ impl<'i, E: Iterator<Item = Result<(Event<'i>, Span), ScanError>>> Reader<'_, E>
                 Token::Mapping | Token::Close | Token::Document | Token::End => {
                     return self
                         .tokens
-                        .error(&format!("{key}: a text, a number or a list belongs there"));
+                        .error(&format!("{key}: expected a string, a number or a list"));
                 }
             };
             let name = format!("{}{key}", group.map_or("", |(_, prefix)| prefix));
@@ -253,9 +254,9 @@ mod tests {
             ("- a", "f line 1: settings are lines of NAME: VALUE"),
             ("just text", "f line 1: settings are lines of NAME: VALUE"),
             ("x:\n  y: 1", "f line 2: x: there is no such group of settings"),
-            ("name: [[a]]", "f line 1: name: a list of texts belongs there"),
-            ("name: a\n---\nname: b", "f line 2: a second document begins"),
-            ("[a]: b", "f line 1: a name belongs there"),
+            ("name: [[a]]", "f line 1: name: expected a list of strings"),
+            ("name: a\n---\nname: b", "f line 2: unexpected second document"),
+            ("[a]: b", "f line 1: expected a name"),
         ] {
             assert_eq!(read(text), expected, "{text}");
         }

@@ -1,4 +1,5 @@
-//! The processes that serve: store, engine, both, and a gateway. Only here do the two halves of Berth meet.
+//! The server processes: store, engine, both combined, and gateway. This is the only module that wires the
+//! store and the engine together.
 
 pub(crate) mod ambassador;
 pub(crate) mod announcer_manager;

@@ -1,7 +1,7 @@
-//! `berth demo`: everything once, on a store and an engine of its own, and nothing left behind.
+//! `berth demo`: a feature tour that uses its own store and engine and cleans up afterwards.
 //!
-//! Store and engine are processes of this executable, so that one of them can be killed. A third one, the janitor, waits
-//! for the end of the demo, even by SIGKILL, and takes away what is left then.
+//! The store and engine run as child processes so that the demo can kill one. A third process, the janitor,
+//! cleans up after the demo exits, even by SIGKILL.
 
 mod environment;
 mod janitor;
@@ -20,7 +20,7 @@ pub(crate) use janitor::{JANITOR_SUBCOMMAND, run as janitor};
 pub(crate) async fn run(args: DemoArgs) -> Outcome {
     if !nix::unistd::geteuid().is_root() {
         return Err(Failure::usage(
-            "the demo makes namespaces, mounts and networks: run it as root".to_owned(),
+            "the demo creates namespaces, mounts and networks: run it as root".to_owned(),
         ));
     }
     let mut interrupt = StopSignals::new()?;
@@ -32,7 +32,7 @@ pub(crate) async fn run(args: DemoArgs) -> Outcome {
             _ = interrupt.next() => Ok(DemoOutcome::Interrupted),
         }
     };
-    // Once the story has been told, Ctrl-C is how it is meant to end.
+    // With `--keep`, Ctrl-C after the last step is the normal way to exit.
     let outcome = match outcome {
         Ok(DemoOutcome::Finished) if args.keep => {
             interrupt.next().await;
@@ -46,7 +46,7 @@ pub(crate) async fn run(args: DemoArgs) -> Outcome {
     }
     print_line("")?;
     show::wait("cleaning up")?;
-    // Another Ctrl-C leaves the rest to the janitor.
+    // Another Ctrl-C leaves the remaining cleanup to the janitor process.
     let cleaned = tokio::select! {
         cleaned = world.shut_down() => cleaned,
         _ = interrupt.next() => Err(anyhow!("interrupted while cleaning up, the rest is being removed in the background")),
@@ -68,7 +68,7 @@ pub(crate) async fn run(args: DemoArgs) -> Outcome {
     }
 }
 
-/// How the story ended.
+/// Whether the demo finished or was interrupted.
 enum DemoOutcome {
     Finished,
     Interrupted,

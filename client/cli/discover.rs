@@ -1,4 +1,4 @@
-//! The members of a store by the SRV records of a domain, for commands that talk to it.
+//! DNS SRV discovery of store endpoints for client commands.
 
 use std::net::SocketAddr;
 
@@ -7,7 +7,7 @@ use tokio::runtime::Runtime;
 
 use crate::exit::{Failure, STORE_UNREACHABLE};
 
-/// The client URLs that `_etcd-client._tcp.DOMAIN` and its like with TLS name, separated by commas.
+/// Resolves `_etcd-client._tcp.DOMAIN` and its TLS variant to a comma-separated list of client URLs.
 pub(crate) fn endpoints(
     runtime: &Runtime,
     domain: String,

@@ -1,51 +1,51 @@
-//! How a command ends: exit codes as the users of docker and etcdctl know them.
+//! Command results and exit codes, compatible with docker and etcdctl.
 
 use std::io;
 
 use anyhow::Error;
 use berth_sdk::SdkError;
 
-/// Wrong use, or any failure that has no code of its own.
+/// Usage error, or any failure without a more specific code.
 pub(crate) const FAILED: u8 = 1;
 
-/// No store answers (etcdctl).
+/// The store is unreachable (etcdctl).
 pub(crate) const STORE_UNREACHABLE: u8 = 2;
 
-/// The store refuses (etcdctl).
+/// The store rejected the request (etcdctl).
 pub(crate) const STORE_ERROR: u8 = 4;
 
 /// `cluster-health`: not every member is healthy (etcdctl).
 pub(crate) const NOT_HEALTHY: u8 = 5;
 
-/// `run`: the engine refuses (docker).
+/// `run`: the engine returned an error (docker).
 pub(crate) const ENGINE_ERROR: u8 = 125;
 
 /// `run`: the command cannot be run (docker).
 pub(crate) const CANNOT_RUN: u8 = 126;
 
-/// `run`: the command is not there (docker).
+/// `run`: command not found (docker).
 pub(crate) const COMMAND_NOT_FOUND: u8 = 127;
 
-/// The reader of the output went away: 128 and SIGPIPE, as a shell shows it.
+/// The output pipe was closed: 128 + SIGPIPE, as a shell reports it.
 pub(crate) const BROKEN_PIPE: u8 = 141;
 
-/// Ended by Ctrl-C: 128 and SIGINT.
+/// Interrupted by Ctrl-C: 128 + SIGINT.
 pub(crate) const INTERRUPTED: u8 = 130;
 
-/// The end of a command that did not do what it was asked for.
+/// A failed command's exit code and error.
 #[derive(Debug)]
 pub(crate) struct Failure {
     /// The exit code.
     pub(crate) code: u8,
-    /// Why, unless it has been said already.
+    /// The error to print; `None` if it was already reported.
     pub(crate) error: Option<Error>,
 }
 
-/// What a command comes to: an exit code or a failure.
+/// A command's result: an exit code or a failure.
 pub(crate) type Outcome = Result<u8, Failure>;
 
 impl Failure {
-    /// A failure with a code of its own.
+    /// A failure with a specific exit code.
     pub(crate) fn new(code: u8, error: impl Into<Error>) -> Self {
         Self {
             code,
@@ -53,13 +53,13 @@ impl Failure {
         }
     }
 
-    /// A wrong use of a command.
+    /// A usage error.
     pub(crate) fn usage(text: String) -> Self {
         Self::new(FAILED, Error::msg(text))
     }
 }
 
-/// Everything else ends with 1; a reader that went away is nobody's failure.
+/// Other errors exit with 1, except a broken pipe, which exits silently with 141.
 impl<E: std::error::Error + Send + Sync + 'static> From<E> for Failure {
     fn from(error: E) -> Self {
         let error = Error::new(error);
@@ -73,7 +73,7 @@ impl<E: std::error::Error + Send + Sync + 'static> From<E> for Failure {
     }
 }
 
-/// The failure of a key command.
+/// Maps a store error to etcdctl's exit code.
 pub(crate) fn store_failure(error: SdkError) -> Failure {
     let code = if error.store_code().is_some() {
         STORE_ERROR
@@ -85,7 +85,7 @@ pub(crate) fn store_failure(error: SdkError) -> Failure {
     Failure::new(code, error)
 }
 
-/// The failure of a start in `run`; docker's client goes by the words of the engine too.
+/// Maps a container start error to an exit code by matching the engine's message, as docker's client does.
 pub(crate) fn start_failure(error: SdkError) -> Failure {
     let text = error.to_string();
     let has = |needles: &[&str]| needles.iter().any(|needles| text.contains(needles));
@@ -99,7 +99,7 @@ pub(crate) fn start_failure(error: SdkError) -> Failure {
     Failure::new(code, error)
 }
 
-/// An exit code of a container as one of a process.
+/// Converts a container's exit code to a process exit code.
 pub(crate) fn from_container_code(code: i64) -> u8 {
     u8::try_from(code & 0xff).unwrap_or(FAILED)
 }

@@ -1,4 +1,4 @@
-//! `--format`: what is shown, as a template in the words of docker's client (Go's `text/template`).
+//! `--format`: output templates compatible with docker's client (Go's `text/template`).
 
 pub(crate) mod blocks;
 
@@ -11,32 +11,32 @@ use serde::Serialize;
 use crate::exit::Failure;
 use crate::terminal::print;
 
-/// Between two columns.
+/// Spaces between columns.
 const COLUMN_GAP: usize = 3;
-/// The least width of a column, as in docker.
+/// Minimum column width, as in docker.
 const MIN_COLUMN_WIDTH: usize = 10;
 
-/// A row of a list: what each word of a template stands for, in the order of the titles.
+/// A list row: template field names and their values, in column order.
 pub(crate) type Row = Vec<(&'static str, String)>;
 
-/// A template that was read.
+/// A parsed `--format` template.
 pub(crate) struct Format {
     template: Template,
-    /// The columns stand under titles.
+    /// Whether to print aligned columns with headers.
     table: bool,
 }
 
 impl Format {
-    /// Reads a template; `json` alone stands for everything.
+    /// Parses a template; `json` is shorthand for `{{json .}}`.
     pub(crate) fn new(text: &str) -> Result<Format, Failure> {
         let (table, text) = match text.strip_prefix("table ") {
             Some(columns) => (true, columns),
             None => (false, text),
         };
         let text = if text == "json" { "{{json .}}" } else { text };
-        // A shell hands these on as two letters.
+        // The shell passes `\t` and `\n` through as literal two-character sequences.
         let text = text.replace("\\t", "\t").replace("\\n", "\n");
-        // A label is asked for by a method, which is a function here.
+        // `.Label` is a method in docker but a function value here, so it needs `call`.
         let text = text.replace(".Label ", "call .Label ");
         blocks::check(&text).map_err(|(_, reason)| Failure::usage(format!("--format: {reason}")))?;
         let template = Template::new("format")
@@ -58,13 +58,13 @@ impl Format {
         text.map_err(|error| Failure::usage(format!("--format: {error}")))
     }
 
-    /// One line for a document, as the API has it.
+    /// Renders one API object as a line.
     pub(crate) fn document(&self, document: &impl Serialize) -> Result<String, Failure> {
         let value = gotmpl::to_value(document).map_err(|error| Failure::usage(error.to_string()))?;
         Ok(self.apply(&value)? + "\n")
     }
 
-    /// Prints a list. `titles` are those of the columns, by the words that stand for them.
+    /// Prints a list. `titles` maps template field names to column headers.
     pub(crate) fn print(
         &self,
         titles: &[(&'static str, &'static str)],
@@ -121,7 +121,7 @@ fn text(value: Option<&Value>) -> String {
     }
 }
 
-/// A value of a template in JSON.
+/// Converts a template value to JSON.
 pub(crate) fn json(value: Option<&Value>) -> serde_json::Value {
     match value {
         Some(Value::Bool(truth)) => (*truth).into(),
@@ -176,7 +176,7 @@ fn truncate(values: &[Value]) -> Value {
     text_value(text(values.first()).chars().take(length).collect())
 }
 
-/// Columns that were apart by tabs, each as wide as its longest text.
+/// Aligns tab-separated columns to their widest cell.
 fn columns(lines: &[String]) -> String {
     let rows: Vec<Vec<&str>> = lines.iter().map(|line| line.split('\t').collect()).collect();
     let width = |column: usize| {

@@ -1,4 +1,4 @@
-//! What `berth` alone and `berth --help` show: the commands that most people need, and all of them by what they are for.
+//! Top-level help: bare `berth` lists the most common commands, and `berth --help` lists all of them by category.
 
 pub(crate) mod hello;
 pub(crate) mod hints;
@@ -14,18 +14,18 @@ use clap::{Arg, ArgAction, Command, CommandFactory as _, Error};
 use crate::args::Cli;
 use crate::terminal::{note_part, print};
 
-/// The usage line of the program itself.
+/// The top-level usage line.
 const USAGE: &str = "berth [OPTIONS] <COMMAND>";
 
-/// Where lines are broken on wide terminals.
+/// Maximum line width of help output.
 const WIDTH: usize = 110;
 
-/// What is shown without a word.
+/// Commands listed when `berth` is run without arguments.
 const COMMON_COMMANDS: [&str; 10] = [
     "demo", "dev", "run", "ps", "logs", "stop", "compose", "set", "get", "lookup",
 ];
 
-/// All commands. The order within a group is that of how often they are needed.
+/// All commands by category, most frequently used first.
 const GROUPS: [(&str, &[&str]); 9] = [
     ("Servers", &["demo", "dev", "store", "engine", "proxy"]),
     (
@@ -98,7 +98,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
     ("Others", &["version", "completion", "help"]),
 ];
 
-/// Shows the help of the program itself in the place of the parser's; `false` if it is not that which was asked for.
+/// Prints the custom top-level help instead of clap's; returns `false` if top-level help was not requested.
 pub(crate) fn show(error: &Error) -> io::Result<bool> {
     let is_help_flag = error.kind() == ErrorKind::DisplayHelp;
     if !is_help_flag && error.kind() != ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
@@ -123,7 +123,7 @@ fn text(help: &StyledStr, is_terminal: bool) -> String {
     }
 }
 
-/// The commands that most people need.
+/// The short help, listing the most common commands.
 fn short_help() -> StyledStr {
     list(&COMMON_COMMANDS)
         .about("Service discovery and containers in one binary")
@@ -133,14 +133,14 @@ fn short_help() -> StyledStr {
         .render_help()
 }
 
-/// All commands by groups, and the flags that stand in front of them.
+/// The full help: all commands by category, and the global flags.
 fn full_help() -> StyledStr {
     let mut groups = String::new();
     let header = *Styles::styled().get_header();
     for (title, names) in GROUPS {
         let commands = list(names).help_template("{subcommands}").render_help();
         let commands = commands.ansi().to_string();
-        // Nothing fails that writes into memory.
+        // Writing to a `String` cannot fail.
         let _ = write!(groups, "{header}{title}:{header:#}\n{}\n\n", commands.trim_end());
     }
     let root = Cli::command();
@@ -154,7 +154,7 @@ fn full_help() -> StyledStr {
                 .short('h')
                 .long("help")
                 .action(ArgAction::Help)
-                .help("Print this, or behind a command what there is to say about it"),
+                .help("Print this help, or a command's help when given after it"),
         )
         .override_usage(USAGE)
         .before_help(groups.trim_end().to_owned())
@@ -162,7 +162,7 @@ fn full_help() -> StyledStr {
         .render_help()
 }
 
-/// A program with these commands only.
+/// A clap command with only the named subcommands.
 fn list(names: &[&str]) -> Command {
     let root = Cli::command();
     let help = Command::new("help").about("Print the help of a command");

@@ -1,4 +1,4 @@
-//! `up`, `join`, `leave` and `hosts`: asked of the process that runs on this host.
+//! `up`, `join`, `leave` and `hosts`: cluster commands sent to this host's daemon.
 
 mod drain;
 mod machine;
@@ -16,10 +16,10 @@ use crate::docker::output;
 use crate::exit::{Failure, Outcome};
 use crate::terminal::{note, print, print_line};
 
-/// What is read of a token on standard input.
+/// Maximum size of a join token read from standard input.
 const MAX_TOKEN_BYTES: u64 = 8 << 10;
 
-/// Whoever types `up` beside one of these means something else as a rule.
+/// If one of these files is present, `berth up` was probably meant to be `berth compose up`.
 const COMPOSE_FILES: [&str; 4] = [
     "compose.yaml",
     "compose.yml",
@@ -55,7 +55,7 @@ async fn up(global: &GlobalFlags, args: &HostsUpArgs) -> Outcome {
     if args.new_authority {
         let unreachable_hosts = engine.replace_authority().await?;
         note(
-            "the cluster has a new authority and a new token. Save a member's directory `cluster` again: later backups need it",
+            "the cluster has a new CA and a new token. Save a member's directory `cluster` again: later backups need it",
         );
         for name in unreachable_hosts {
             note(&format!(
@@ -66,7 +66,7 @@ async fn up(global: &GlobalFlags, args: &HostsUpArgs) -> Outcome {
         if let Some(file) = COMPOSE_FILES.iter().find(|file| Path::new(file).exists()) {
             return Err(Failure::usage(format!(
                 "berth up makes this host the first of a cluster. To start what is in {file}: berth compose up. If you mean the \
-                 cluster, run it in another folder"
+                 cluster, run it in another directory"
             )));
         }
         engine.up(&args.listen_addr, &args.advertise_addr).await?;
@@ -99,7 +99,7 @@ async fn join(global: &GlobalFlags, args: JoinArgs) -> Outcome {
     let join_token = if args.token == ["-"] {
         std::io::read_to_string(std::io::stdin().take(MAX_TOKEN_BYTES))?
     } else {
-        // It may have been copied in pieces.
+        // Copying and pasting may have split the token into several arguments.
         args.token.concat()
     };
     let request = JoinRequest {
@@ -122,13 +122,13 @@ async fn join(global: &GlobalFlags, args: JoinArgs) -> Outcome {
     Ok(0)
 }
 
-/// Two hosts are no majority without one of them.
+/// Warns that a two-host cluster is not fault-tolerant.
 fn warn_if_two_hosts(hosts: &[HostRow]) {
     let voters = hosts.iter().filter(|row| row.has_vote == Some(true));
     let voters: Vec<&str> = voters.map(|row| row.host.name.as_str()).collect();
     let needed = match voters[..] {
         [one] if hosts.len() == 2 => format!("{one} is"),
-        // A third one has left.
+        // Two voters remain after a third host has left.
         [_, _] if hosts.len() == 2 => "both are".to_owned(),
         _ => return,
     };
@@ -140,7 +140,7 @@ fn warn_if_two_hosts(hosts: &[HostRow]) {
 async fn leave(global: &GlobalFlags, force: bool) -> Outcome {
     let notes = client(global)?.leave_with_notes(force).await?;
     if notes.is_empty() {
-        note("this host is on its own again; its containers go on");
+        note("this host is on its own again; its containers keep running");
     }
     notes.iter().for_each(|text| note(text));
     Ok(0)
@@ -165,7 +165,7 @@ async fn hosts(global: &GlobalFlags, args: HostsArgs) -> Outcome {
     }
     if hosts.is_empty() {
         return Err(Failure::usage(
-            "this host belongs to no cluster: berth up makes one, berth join joins one".to_owned(),
+            "this host belongs to no cluster: berth up creates one, berth join joins one".to_owned(),
         ));
     }
     print(&table(&hosts))?;
@@ -268,7 +268,7 @@ fn table(hosts: &[HostRow]) -> String {
     let lines = hosts.iter().map(|row| {
         let host = &row.host;
         let size = |bytes: u64| output::size(i64::try_from(bytes).unwrap_or(i64::MAX));
-        // A host that has just joined has not reported its figures yet.
+        // A host that has just joined has not reported its metrics yet.
         let reported = |text: String| {
             if row.memory_free == 0 {
                 "?".to_owned()

@@ -1,4 +1,4 @@
-//! Commands on the store's keys, and what is built on them: locks and elections.
+//! Key-value commands, and the locks and elections built on them.
 
 pub(crate) mod elect;
 pub(crate) mod etcdctl;

@@ -1,7 +1,8 @@
-//! What the store holds for this process for a time, and until when this process can be sure of it.
+//! Client-side tracking of a lease (a lock or leadership with a TTL) and how long it is safe to rely on.
 //!
-//! The store counts the time from the moment at which it carries a renewal out. This process counts it from before the renewal
-//! was sent, so its count ends first, however slow the network is, and whoever acts on the end has the last quarter for it:
+//! The store starts the TTL when it applies a renewal. The client starts it before sending the renewal, so
+//! its deadline comes first regardless of network delay. The last quarter of the TTL is reserved for stopping
+//! the protected work:
 //!
 //! ```text
 //! sent      renewed     again     given up   SIGKILL    the next one may hold it
@@ -16,43 +17,43 @@ use serde::{Deserialize, Serialize};
 
 use crate::boot_time::BootTime;
 
-/// Shortest limit of a try to renew: a busy store needs as long at times. After it another member is asked.
+/// Minimum timeout of a renewal attempt; a busy store can take this long. After it, another member is tried.
 const MIN_RENEWAL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Longest pause after a try that failed.
+/// Maximum delay after a failed renewal attempt.
 const MAX_RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// A time to live that begins at a renewal.
+/// A TTL, measured from the last renewal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Lease {
     life: Duration,
-    /// Before the last renewal was sent.
+    /// The time just before the last successful renewal was sent.
     renewed: BootTime,
 }
 
-/// What a try to renew came to.
+/// The result of a renewal attempt.
 #[derive(Debug)]
 pub(crate) enum Renewal {
     Done,
-    /// The store does not know it any more.
+    /// The lease no longer exists in the store.
     Gone,
-    /// It is not known whether it was renewed, for this reason.
+    /// The request failed with this error; the lease may or may not have been renewed.
     Failed(String),
 }
 
-/// Why nothing is held any more.
+/// Why a lease was lost.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum LeaseLoss {
-    /// The store does not know it any more.
+    /// The lease no longer exists in the store.
     Gone,
-    /// It was not renewed in time, for this reason.
+    /// The lease was not renewed in time. Holds the last renewal error, if any.
     RenewalTimedOut(Option<String>),
 }
 
 impl fmt::Display for LeaseLoss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Gone => f.write_str("the store does not know it any more"),
+            Self::Gone => f.write_str("it no longer exists in the store"),
             Self::RenewalTimedOut(None) => f.write_str("it was not renewed in time"),
             Self::RenewalTimedOut(Some(why)) => write!(f, "it was not renewed in time: {why}"),
         }
@@ -60,7 +61,7 @@ impl fmt::Display for LeaseLoss {
 }
 
 impl Lease {
-    /// Of so many seconds, from a moment before the request for it was sent.
+    /// A lease with a TTL of `seconds`, measured from just before the request was sent.
     pub(crate) fn new(seconds: u64, sent: BootTime) -> Self {
         Self {
             life: Duration::from_secs(seconds),
@@ -68,7 +69,7 @@ impl Lease {
         }
     }
 
-    /// Whether it needs no renewal yet.
+    /// Whether the next renewal is not yet due.
     pub(crate) fn is_fresh(&self) -> bool {
         BootTime::now() < self.next_renewal()
     }
@@ -77,27 +78,27 @@ impl Lease {
         self.renewed + self.life / 3
     }
 
-    /// From here on it counts as lost, and what needs it has to end.
+    /// When the lease is considered lost and the protected work must begin to stop.
     pub(crate) fn stop_deadline(&self) -> BootTime {
         self.renewed + self.life * 3 / 4
     }
 
-    /// At this moment what needs it has to be gone.
+    /// When the protected work must have exited.
     pub(crate) fn kill_deadline(&self) -> BootTime {
         self.renewed + self.life * 9 / 10
     }
 
-    /// Whoever was to end what needs it has not done so.
+    /// Fallback deadline, in case the supervisor failed to kill the protected work.
     pub(crate) fn fallback_kill_deadline(&self) -> BootTime {
         self.renewed + self.life * 19 / 20
     }
 
-    /// Longest time of a try to renew it.
+    /// Timeout of one renewal attempt.
     pub(crate) fn renewal_timeout(&self) -> Duration {
         (self.life / 6).max(MIN_RENEWAL_TIMEOUT).min(self.life / 3)
     }
 
-    /// Renews it until it is lost, and tells of each renewal.
+    /// Renews the lease until it is lost, invoking the callback after each renewal.
     pub(crate) async fn keep_alive(
         mut self,
         renew: impl AsyncFn() -> Renewal,
@@ -158,10 +159,10 @@ mod tests {
             Renewal::Failed(format!("no leader, {}", tries.get()))
         };
         let LeaseLoss::RenewalTimedOut(Some(why)) = lease.keep_alive(refused, |_| {}).await else {
-            panic!("it has a reason");
+            panic!("expected a renewal error");
         };
         assert!(tries.get() > 1 && why == format!("no leader, {}", tries.get()));
-        // After a sleep of the machine, or of this process, nothing is sent any more.
+        // No renewal is sent after the machine or process was suspended past the deadline.
         let old = Lease {
             life: Duration::from_millis(1),
             renewed: lease.renewed,

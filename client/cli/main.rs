@@ -1,4 +1,4 @@
-//! The `berth` binary: reads the command line, does one thing, ends with its exit code.
+//! Entry point of the `berth` binary: parses the command line, runs the command and exits with its code.
 #![forbid(unsafe_code)]
 
 mod applet;
@@ -37,11 +37,11 @@ use crate::args::{Cli, Command, GlobalFlags, RmArgs};
 use crate::config_file::ConfigError;
 use crate::exit::{ENGINE_ERROR, FAILED, Failure, Outcome};
 
-/// Exit code of a command line that makes no sense, except where docker or etcdctl have another.
+/// Exit code for a usage error, unless docker or etcdctl use a different one.
 const USAGE_EXIT_CODE: u8 = 2;
 
 fn main() {
-    // Processes that berth makes of itself; they must not have a runtime or a second thread.
+    // Internal re-exec modes. They must start single-threaded, without a Tokio runtime.
     match std::env::args_os().nth(1).as_deref().and_then(|arg| arg.to_str()) {
         Some("__keeper") => berth_exec::keeper::run(),
         Some(berth_docker_api::FRONT_MODE) => {
@@ -50,7 +50,7 @@ fn main() {
         }
         Some("__hello") => help::hello::run(),
         Some("__init") => berth_exec::init::run(std::env::args_os()),
-        // An executable that needs no loader stands in its place.
+        // A statically linked binary is invoked in place of the dynamic loader, with the loader's arguments.
         Some("--library-path") if std::env::args_os().nth(4).is_some_and(|arg| arg == "__init") => {
             berth_exec::init::run(std::env::args_os())
         }
@@ -95,11 +95,11 @@ fn main() {
         }
         code
     });
-    // Not a return: a thread that still waits for standard input would hold the process up.
+    // Exit explicitly: a thread blocked on stdin would otherwise keep the process alive.
     exit(i32::from(code));
 }
 
-/// The commands that etcdctl has too.
+/// Commands that also exist in etcdctl.
 const ETCDCTL_COMMANDS: [&str; 17] = [
     "set",
     "get",
@@ -120,7 +120,7 @@ const ETCDCTL_COMMANDS: [&str; 17] = [
     "cluster-health",
 ];
 
-/// The exit code of wrong words: 125 for `run` as docker has it, 1 for keys as etcdctl has it.
+/// Exit code for a usage error: 125 for `run` as in docker, 1 for key commands as in etcdctl.
 fn usage_exit_code(argv: &[OsString]) -> u8 {
     let command = argv.iter().skip(1).filter_map(|arg| arg.to_str()).find(|arg| {
         Cli::command()
@@ -134,8 +134,8 @@ fn usage_exit_code(argv: &[OsString]) -> u8 {
     }
 }
 
-/// Threads for the connections of a store of its own: half of the processors, so that the store's own thread, the disk and
-/// the kernel's side of the network have the rest.
+/// Number of connection worker threads for a standalone store: half the CPUs, leaving the rest for the store
+/// thread, disk I/O and the kernel's network stack.
 fn store_workers() -> usize {
     let processors = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     (processors / 2).max(1)
@@ -159,7 +159,7 @@ fn execute(cli: Cli) -> Outcome {
     let mut global = cli.global;
     global.output = global.format.output();
     let runtime = runtime?;
-    // A server takes the records for itself.
+    // Server commands do their own SRV discovery.
     if let Some(domain) = global
         .discovery_srv
         .take()
@@ -170,7 +170,7 @@ fn execute(cli: Cli) -> Outcome {
     let session = || keys::kv::Session::open(&global, &cli.store);
     let outcome = dispatch(&runtime, &global, &session, cli.command);
     if !is_server {
-        // A thread that still waits for a key would be waited for otherwise.
+        // Do not wait for a thread that is blocked on keyboard input.
         runtime.shutdown_background();
     }
     outcome
@@ -254,7 +254,7 @@ fn dispatch(
     })
 }
 
-/// Removes containers, or keys: those begin with a slash.
+/// Removes containers, or keys if the names start with a slash.
 async fn remove(
     global: &GlobalFlags,
     session: &dyn Fn() -> Result<keys::kv::Session, Failure>,

@@ -1,4 +1,4 @@
-//! Asking for a password: not shown on a terminal, a line of standard input elsewhere.
+//! Password prompt: reads from a terminal with echo off, or otherwise one line from stdin.
 
 use std::io::{self, Read as _};
 
@@ -6,21 +6,21 @@ use nix::sys::termios::{LocalFlags, SetArg, SpecialCharacterIndices, Termios, tc
 
 use crate::exit::{Failure, INTERRUPTED};
 
-/// The longest line that is read; a longer one is cut, and is nobody's password.
+/// Maximum password length; longer input is truncated.
 const MAX_PASSWORD_BYTES: u64 = 4 << 10;
 
-/// What Ctrl-C types.
+/// The byte that Ctrl-C sends (ETX).
 const CTRL_C: u8 = 3;
 
-/// The terminal as it was before; it is so again when this is dropped.
+/// Guard that restores the saved terminal settings on drop.
 struct EchoOff(Termios);
 
 impl EchoOff {
-    /// Types are not shown from now on. None if standard input is no terminal.
+    /// Disables terminal echo. Returns `None` if stdin is not a terminal.
     fn new() -> Option<Self> {
         let before = tcgetattr(io::stdin()).ok()?;
         let mut quiet = before.clone();
-        // Ctrl-C ends the line instead of the process, which would leave the terminal as it is now.
+        // Make Ctrl-C end the line instead of raising SIGINT, which would leave echo disabled.
         quiet.local_flags.remove(LocalFlags::ECHO | LocalFlags::ISIG);
         quiet.control_chars[SpecialCharacterIndices::VEOL as usize] = CTRL_C;
         tcsetattr(io::stdin(), SetArg::TCSAFLUSH, &quiet).ok()?;
@@ -30,12 +30,12 @@ impl EchoOff {
 
 impl Drop for EchoOff {
     fn drop(&mut self) {
-        // A terminal that is gone needs nothing.
+        // Ignore errors: a closed terminal needs no restoring.
         let _ = tcsetattr(io::stdin(), SetArg::TCSAFLUSH, &self.0);
     }
 }
 
-/// Asks for a password; `say` prints the question and the end of its line.
+/// Prompts for a password. `write_prompt` prints the prompt and the final newline.
 pub(crate) fn prompt(
     question: &str,
     write_prompt: impl Fn(&str) -> io::Result<()>,

@@ -1,4 +1,4 @@
-//! How far transfers of images are: a line for each layer on a terminal, a line for each change elsewhere.
+//! Progress display for image transfers: one bar per layer on a terminal, otherwise one line per status change.
 
 use std::collections::BTreeMap;
 use std::io::{IsTerminal as _, stderr};
@@ -11,22 +11,22 @@ use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use crate::exit::{FAILED, Failure};
 use crate::terminal::note;
 
-/// How all of a process is shown.
+/// The process-wide progress display mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ProgressMode {
-    /// Drawn on a terminal, in lines elsewhere.
+    /// Progress bars on a terminal, plain lines otherwise.
     Auto,
-    /// In lines without colours.
+    /// Plain lines without colours.
     Plain,
-    /// Only failures.
+    /// Print errors only.
     Quiet,
 }
 
-/// What the command line says once.
+/// The progress mode, set once from the command line.
 static PROGRESS_MODE: OnceLock<ProgressMode> = OnceLock::new();
 
 impl ProgressMode {
-    /// Decides for all that is shown from here on; the first one counts.
+    /// Sets the process-wide progress mode. Only the first call takes effect.
     pub(crate) fn set_global(self) {
         let _ = PROGRESS_MODE.set(self);
     }
@@ -36,13 +36,13 @@ impl ProgressMode {
     }
 }
 
-/// Messages as they are shown.
+/// Renders progress messages.
 pub(crate) struct Progress {
     quiet: bool,
-    /// Where they are drawn, if standard error is a terminal.
+    /// The progress bar renderer, if stderr is a terminal.
     multi_progress: Option<MultiProgress>,
     bars: BTreeMap<String, ProgressBar>,
-    /// The last words about each layer.
+    /// The last status printed for each layer.
     last_status: BTreeMap<String, String>,
 }
 
@@ -58,8 +58,8 @@ impl Progress {
         }
     }
 
-    /// Shows all messages to the end; a failure among them is one of the command. Gives what was said to nobody but programs
-    /// and readers of names.
+    /// Displays a progress stream until it ends; an error message fails the command. Returns the messages
+    /// with a `stream` or `aux` field.
     pub(crate) async fn follow(&mut self, mut messages: LineStream) -> Result<Vec<ProgressMessage>, Failure> {
         let mut kept = Vec::new();
         while let Some(message) = messages.next::<ProgressMessage>().await? {
@@ -76,14 +76,14 @@ impl Progress {
         Ok(kept)
     }
 
-    /// Shows what goes on with one thing: on a terminal only, elsewhere its end is enough.
+    /// Shows an item's in-progress status, on a terminal only. Elsewhere the final status is enough.
     pub(crate) fn show_pending(&mut self, id: &str, status: &str) {
         if self.multi_progress.is_some() {
             self.set_status(id, status);
         }
     }
 
-    /// Shows what has become of one thing.
+    /// Shows an item's new status.
     pub(crate) fn set_status(&mut self, id: &str, status: &str) {
         self.show(&ProgressMessage {
             id: Some(id.to_owned()),
@@ -92,7 +92,7 @@ impl Progress {
         });
     }
 
-    /// Whether it is drawn on a terminal.
+    /// Whether progress bars are drawn on a terminal.
     pub(crate) fn is_drawn(&self) -> bool {
         self.multi_progress.is_some()
     }
@@ -131,13 +131,13 @@ impl Progress {
 
     fn line(&self, text: &str) {
         match &self.multi_progress {
-            // Above the lines that change.
+            // Print above the progress bars.
             Some(multi_progress) => drop(multi_progress.println(text)),
             None => note(text),
         }
     }
 
-    /// What is drawn stays as it is.
+    /// Stops updating the bars and leaves them on screen.
     pub(crate) fn finish(&mut self) {
         for bar in std::mem::take(&mut self.bars).into_values() {
             bar.abandon();

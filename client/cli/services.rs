@@ -1,4 +1,4 @@
-//! Commands on services: why they are found, and what follows them.
+//! Service discovery commands: `notify`, `register`, `template` and `why`.
 
 pub(crate) mod notify;
 pub(crate) mod register;

@@ -1,4 +1,4 @@
-//! Command lines that users give for something to happen: run by a shell, with a bound on their time.
+//! Runs user-supplied hook commands in a shell, with a timeout.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -18,33 +18,33 @@ use tokio::net::unix::pipe::Receiver;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-/// How much of a command's output is told when it fails; the rest is dropped.
+/// Maximum output included in a failed command's error. The rest is discarded.
 const MAX_OUTPUT_BYTES: usize = 16 << 10;
 
-/// Longest wait for more output after the end of a command: what it left running may hold the pipe for ever.
+/// How long to keep reading after a command exits. Its background processes may hold the pipe open forever.
 const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Ends a command with all that it started, unless it has ended by itself.
+/// Kills a command's process group on drop, unless the command has already exited.
 struct KillOnDrop(Option<Pid>);
 
 impl Drop for KillOnDrop {
     fn drop(&mut self) {
         if let Some(group) = self.0 {
-            // It may have ended at this moment.
+            // The process group may have just exited.
             let _ = killpg(group, Signal::SIGKILL);
         }
     }
 }
 
-/// Runs a command line that answers a question, with `input` to read. The error has what it said. One that takes longer than
-/// `limit` is killed, and so is one that nobody waits for any more.
+/// Runs a command with `input` on stdin. An error includes its output. The command is killed after `limit`,
+/// or if the future is dropped.
 pub(crate) async fn run_captured(line: &str, input: Vec<u8>, limit: Duration) -> Result<(), String> {
     let failed = |error: io::Error| format!("{line}: {error}");
     let (reader, writer) = io::pipe().map_err(failed)?;
     let mut output = Receiver::from_owned_fd(reader.into()).map_err(failed)?;
     let (read, stdin) = io::pipe().map_err(failed)?;
     let child = start(line, [read.as_fd(), writer.as_fd(), writer.as_fd()]).map_err(failed)?;
-    // Only the command has these ends now.
+    // Close our copies of the child's pipe ends.
     drop((read, writer));
     let mut running = KillOnDrop(Some(child));
     let ended = spawn_blocking(move || {
@@ -85,8 +85,8 @@ pub(crate) async fn run_captured(line: &str, input: Vec<u8>, limit: Duration) ->
     }
 }
 
-/// Runs a command line that does something. What it says goes to our standard error, and so does what it leaves running. It is
-/// waited for up to `limit`, and never ended.
+/// Runs a command with its output, and that of its background processes, going to our stderr. Waits up to
+/// `limit` but never kills it.
 pub(crate) async fn run_uncaptured(line: &str, limit: Duration) -> Result<(), String> {
     let failed = |error: io::Error| format!("{line}: {error}");
     let dev_null = File::open("/dev/null").map_err(failed)?;
@@ -102,7 +102,7 @@ pub(crate) async fn run_uncaptured(line: &str, limit: Duration) -> Result<(), St
     }
 }
 
-/// In a group of its own: Ctrl-C is for us.
+/// Spawns the shell in its own process group, so that Ctrl-C reaches only us.
 fn start(line: &str, streams: [BorrowedFd<'_>; 3]) -> io::Result<Pid> {
     let command = UnblockedCommand {
         program: OsStr::new("/bin/sh"),
@@ -113,7 +113,7 @@ fn start(line: &str, streams: [BorrowedFd<'_>; 3]) -> io::Result<Pid> {
     command.spawn()
 }
 
-/// Writes a command's input. A command need not read it.
+/// Writes a command's stdin. Errors are ignored, since the command need not read it.
 fn write_input(mut stdin: PipeWriter, input: &[u8]) {
     drop(stdin.write_all(input));
 }

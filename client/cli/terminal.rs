@@ -6,42 +6,41 @@ use berth_wire::docker::{Frame, Stream};
 use berth_wire::failure::explained;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// The longest answer to a question that is read, in bytes; what is longer is no yes.
+/// Maximum bytes read at a confirmation prompt. Longer input counts as no.
 const MAX_REPLY_BYTES: u64 = 1 << 10;
 
-/// Writes text to standard output at once.
+/// Writes text to stdout and flushes.
 pub(crate) fn print(text: &str) -> io::Result<()> {
     write_all(&mut io::stdout().lock(), text.as_bytes())
 }
 
-/// Writes text and a newline to standard output at once.
+/// Writes a line to stdout and flushes.
 pub(crate) fn print_line(text: &str) -> io::Result<()> {
     print(&format!("{text}\n"))
 }
 
-/// Says something to the person: a line on standard error. Nothing can be done when it cannot be written.
+/// Prints a message to stderr with the `berth:` prefix. Write errors are ignored.
 pub(crate) fn report(text: &str) {
     let text = explained(text.to_owned());
     drop(writeln!(io::stderr().lock(), "berth: {text}"));
 }
 
-/// A line on standard error without the name of the program. Nothing can be done when it cannot be written.
+/// Prints a line to stderr without a prefix. Write errors are ignored.
 pub(crate) fn note(text: &str) {
     drop(writeln!(io::stderr().lock(), "{text}"));
 }
 
-/// Writes text to standard error at once.
+/// Writes text to stderr and flushes.
 pub(crate) fn note_part(text: &str) -> io::Result<()> {
     write_all(&mut io::stderr().lock(), text.as_bytes())
 }
 
-/// Asks a person whether something that cannot be taken back is meant. `what` says what would go, and ends its line. Programs are
-/// not asked: without a terminal it is meant.
+/// Asks the user to confirm a removal. `warning` describes it and ends with a newline. Without a terminal, assumes yes.
 pub(crate) fn confirm_removal(warning: &str) -> io::Result<bool> {
     confirm(warning, "nothing was removed")
 }
 
-/// The same for any change; `otherwise` is said after a no.
+/// Asks the user to confirm a change, and prints `otherwise` if they decline.
 pub(crate) fn confirm(warning: &str, otherwise: &str) -> io::Result<bool> {
     if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return Ok(true);
@@ -56,7 +55,7 @@ pub(crate) fn confirm(warning: &str, otherwise: &str) -> io::Result<bool> {
     Ok(confirmed)
 }
 
-/// Writes output of a container to the stream that it was written to there.
+/// Writes a frame of container output to the corresponding local stream.
 pub(crate) fn write_frame(frame: &Frame) -> io::Result<()> {
     match frame.stream {
         Stream::Stdout => write_all(&mut io::stdout().lock(), &frame.payload),
@@ -73,7 +72,7 @@ fn write_all(out: &mut impl Write, bytes: &[u8]) -> io::Result<()> {
     out.flush()
 }
 
-/// Signals that a foreground container gets instead of this process.
+/// Signals that are forwarded to a foreground container.
 pub(crate) struct ForwardedSignals {
     signals: Vec<(&'static str, Signal)>,
 }
@@ -109,7 +108,7 @@ impl ForwardedSignals {
     }
 }
 
-/// SIGINT and SIGTERM, by which a person or a service manager ends this process.
+/// Listens for SIGINT and SIGTERM, which request shutdown.
 pub(crate) struct StopSignals {
     interrupt: Signal,
     terminate: Signal,
@@ -123,7 +122,7 @@ impl StopSignals {
         })
     }
 
-    /// Returns at the next of them, with its name.
+    /// Waits for either signal and returns its name.
     pub(crate) async fn next(&mut self) -> &'static str {
         tokio::select! {
             _ = self.interrupt.recv() => "SIGINT",

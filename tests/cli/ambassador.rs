@@ -1,4 +1,5 @@
-//! `berth ambassador`: connections go to the instances that are registered, whatever happens to some of them or to the store.
+//! Tests that `berth ambassador` routes connections to registered instances, despite failures of instances or
+//! the store.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -11,7 +12,7 @@ use crate::berth;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Something that answers each connection with its name, and holds it until the client ends it.
+/// A backend that sends its name on each connection, and keeps it open until the client closes it.
 struct Instance {
     address: SocketAddr,
     open: std::sync::Arc<std::sync::atomic::AtomicUsize>,
@@ -30,7 +31,7 @@ impl Instance {
                 count.fetch_add(1, SeqCst);
                 std::thread::spawn(move || {
                     stream.write_all(name.as_bytes()).unwrap();
-                    // An end by a reset is one as well.
+                    // A connection reset also counts as a close.
                     drop(stream.read(&mut [0]));
                     count.fetch_sub(1, SeqCst);
                 });
@@ -64,7 +65,7 @@ fn start(store: &Store, scratch: &Scratch, args: &[&str]) -> Process {
     Process::start(&mut berth().command(&args), &scratch.join("ambassador.log"))
 }
 
-/// The value after this word in a line of the log, such as `listen=`.
+/// Waits for a log line that contains `line`, and parses the address after `field`, such as `listen=`.
 fn logged_address(process: &Process, line: &str, field: &str) -> SocketAddr {
     until(line, TIMEOUT, || {
         let log = process.output();
@@ -74,7 +75,7 @@ fn logged_address(process: &Process, line: &str, field: &str) -> SocketAddr {
     })
 }
 
-/// An open connection and the name of the instance that it leads to.
+/// Opens a connection, and returns it with the name of the instance that it reached.
 fn connect(at: SocketAddr) -> (TcpStream, String) {
     let mut stream = TcpStream::connect(at).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
@@ -98,8 +99,8 @@ fn routes_connections_to_registered_instances() {
     ];
     let mut ambassador = start(&store, &scratch, &flags);
     let at = logged_address(&ambassador, "service=\"web\"", "listen=");
-    let metrics_address = logged_address(&ambassador, "figures are served", "metrics=");
-    // Whoever comes first waits for an instance.
+    let metrics_address = logged_address(&ambassador, "serving metrics", "metrics=");
+    // A client that connects before any instance is registered waits for one.
     let early = std::thread::spawn(move || connect(at).1);
     let (one, two) = (Instance::start("one"), Instance::start("two"));
     register(&store, "web/80-tcp", one.address);
@@ -108,29 +109,29 @@ fn routes_connections_to_registered_instances() {
     until("the second instance", TIMEOUT, || {
         (connect(at).1 == "two").then_some(())
     });
-    until("the end of what was open", TIMEOUT, || {
+    until("the open connections to close", TIMEOUT, || {
         (one.open() + two.open() == 0).then_some(())
     });
     let mut open: Vec<_> = (0..10).map(|_| connect(at)).collect();
     assert_eq!((one.open(), two.open()), (5, 5));
-    // One that nobody listens on any more is registered for a while: nobody notices.
+    // Clients must not notice a dead instance that is still registered.
     let dead_address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     register(&store, "web/80-tcp.4567", dead_address);
     let mut names: Vec<String> = (0..10).map(|_| connect(at).1).collect();
     names.retain(|name| !["one", "two"].contains(&name.as_str()));
     assert!(names.is_empty(), "{names:?}");
-    until("the end of what is not held", TIMEOUT, || {
+    until("the dropped connections to close", TIMEOUT, || {
         (one.open() + two.open() == 10).then_some(())
     });
-    // What is open to one that has left is cut at the time that was given.
+    // Connections to a deregistered instance are closed after the drain time.
     remove(&store, "web/80-tcp");
-    until("the end of connections to it", TIMEOUT, || {
+    until("its connections to close", TIMEOUT, || {
         (one.open() == 0).then_some(())
     });
     open.retain(|(_, name)| name == "two");
     assert_eq!((open.len(), connect(at).1.as_str()), (5, "two"));
     store.kill();
-    assert_eq!(connect(at).1, "two", "the store is away");
+    assert_eq!(connect(at).1, "two", "the store is down");
     let page = request(metrics_address, "GET", "/metrics", &[], b"")
         .unwrap()
         .text();
@@ -142,7 +143,7 @@ fn routes_connections_to_registered_instances() {
         assert!(page.contains(expected), "{expected} is missing in:\n{page}");
     }
     ambassador.signal(Signal::SIGUSR1);
-    until("the figures in the log", TIMEOUT, || {
+    until("the metrics in the log", TIMEOUT, || {
         ambassador.output().contains("cut=5").then_some(())
     });
     drop(open);
@@ -173,7 +174,7 @@ fn proxies_several_services_including_udp() {
     socket.send_to(b"answer", from).unwrap();
     let length = client.recv(&mut buffer).unwrap();
     assert_eq!(&buffer[..length], b"answer");
-    // Many who ask once each, as those of a name server do.
+    // Many clients that each send one datagram, as DNS clients do.
     for number in 0..1100_u32 {
         let client = UdpSocket::bind("127.0.0.1:0").unwrap();
         client.connect(dns).unwrap();
@@ -189,8 +190,8 @@ fn proxies_several_services_including_udp() {
 fn invalid_arguments_are_rejected() {
     let cases: [(&[&str], &str); 5] = [
         (&["a/b", "--listen", ":0"], "cannot be the name of a service"),
-        (&["web:80/sctp=:0"], "the port must be one such as 80 or 53/udp"),
-        (&["web"], "say --listen HOST:PORT"),
+        (&["web:80/sctp=:0"], "the port must have the form 80 or 53/udp"),
+        (&["web"], "use --listen HOST:PORT"),
         (
             &["web", "dns", "--listen", ":0"],
             "--listen: it is for one service",

@@ -28,7 +28,7 @@ fn cluster_id(store: SocketAddr) -> String {
     response.header("x-etcd-cluster-id").unwrap().to_owned()
 }
 
-/// `berth dev` looks for its store one level below, and would start empty.
+/// Checks the hint to run `berth store`: `berth dev` expects its store in a subdirectory, and would start empty.
 fn assert_next_step_hint(restored: &CommandOutput, to: &str) {
     let next = format!("berth store --data-dir {to}");
     assert!(restored.stdout.contains(&next), "{}", restored.stdout);
@@ -64,7 +64,7 @@ fn restore_preserves_indexes_ttls_and_history() {
     );
     let again = run(&["backup", name]);
     assert_eq!(again.code, 1);
-    assert!(again.stderr.contains("it is there already"), "{}", again.stderr);
+    assert!(again.stderr.contains("already exists"), "{}", again.stderr);
     put(at, "/after", "value=no");
     let everything = |at| {
         let mut tree = get(at, "/?recursive=true&sorted=true");
@@ -85,7 +85,7 @@ fn restore_preserves_indexes_ttls_and_history() {
     assert_next_step_hint(&restored, to);
     let twice = berth().run(&["restore", name, "--data-dir", to]);
     assert!(
-        twice.code == 1 && twice.stderr.contains("holds something already"),
+        twice.code == 1 && twice.stderr.contains("the directory is not empty"),
         "{}",
         twice.stderr
     );
@@ -107,7 +107,7 @@ fn restore_preserves_indexes_ttls_and_history() {
     assert_eq!(get(at, "/a")["node"]["value"], "3");
 }
 
-/// Times to live go down while a test runs.
+/// Removes TTL fields, which count down while the test runs.
 fn clear_times(node: &mut serde_json::Value) {
     match node {
         serde_json::Value::Object(fields) => {
@@ -143,9 +143,12 @@ fn corrupt_backup_is_rejected_with_a_reason_and_leaves_no_files() {
     flipped[valid.len() / 2] ^= 4;
     let truncated = valid[..valid.len() - 10].to_vec();
     for (bytes, message) in [
-        (truncated, format!("it is cut off at byte {}", valid.len() - 10)),
-        (flipped, "it is damaged at byte".to_owned()),
-        (b"not one".to_vec(), "it is no backup of berth".to_owned()),
+        (
+            truncated,
+            format!("the file is truncated at byte {}", valid.len() - 10),
+        ),
+        (flipped, "the file is damaged at byte".to_owned()),
+        (b"not one".to_vec(), "the file is not a berth backup".to_owned()),
     ] {
         let (bad, data) = (scratch.join("bad"), scratch.join("data"));
         fs::write(&bad, bytes).unwrap();
@@ -177,7 +180,7 @@ fn corrupt_backup_is_rejected_with_a_reason_and_leaves_no_files() {
     );
 }
 
-/// Makes the data directories of three members from one file.
+/// Restores three members' data directories from one backup.
 fn restore_all(file: &str, list: &str, fresh: &Scratch) {
     for at in 0..3 {
         let name = format!("m{at}");
@@ -229,7 +232,7 @@ fn three_members_restored_from_one_file_are_a_cluster_that_old_ones_cannot_join(
         old.clients().iter().all(shown).then_some(())
     });
     let before = cluster_id(old.client(0));
-    // Without a quorum there is only what one member has.
+    // Without a quorum, only a stale backup from a single member is possible.
     old.kill(0);
     old.kill(1);
     let stale = scratch.join("stale");
@@ -255,11 +258,11 @@ fn three_members_restored_from_one_file_are_a_cluster_that_old_ones_cannot_join(
         assert_eq!(get(new.client(at), "/k?quorum=true")["node"]["value"], "kept");
         assert_ne!(cluster_id(new.client(at)), before);
     }
-    // One that was left running with its old data, at the address of a new member.
+    // Run an old member, with its old data, at a new member's address.
     new.kill(2);
     let (_, client, peer) = addresses[2];
     let member = start_old(&scratch, &list, client, peer);
-    until("a refusal", TIMEOUT, || {
+    until("the cluster mismatch error", TIMEOUT, || {
         member.output().contains("another cluster").then_some(())
     });
     put(new.client(0), "/k", "value=new");

@@ -1,4 +1,4 @@
-//! `berth compose` against an engine: projects come up in their order, work, and leave nothing.
+//! Tests `berth compose` against an engine: projects start in dependency order, work, and clean up fully.
 
 use std::process::Command;
 use std::time::Duration;
@@ -8,12 +8,11 @@ use serde_json::Value;
 
 use crate::berth;
 
-/// Longest time of one command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A folder with compose files, and an engine that has the image `app`.
+/// A directory with Compose files, and an engine that has the image `app`.
 pub(crate) struct ComposeFixture {
-    // Ends before its folder is removed.
+    // Declared first, so that the engine stops before its directory is removed.
     pub(crate) engine: Engine,
     pub(crate) scratch: Scratch,
 }
@@ -38,7 +37,7 @@ impl ComposeFixture {
         std::fs::write(self.scratch.join("shop").join(name), text).unwrap();
     }
 
-    /// A command in the folder of the project.
+    /// Runs `berth` in the project directory.
     pub(crate) fn berth(&self, args: &[&str]) -> CommandOutput {
         let mut command = berth().command(&[&["--host", &self.engine.host()], args].concat());
         let directory = self.scratch.join("shop");
@@ -53,7 +52,7 @@ impl ComposeFixture {
         self.berth(&[&["compose"], args].concat())
     }
 
-    /// The same by docker-compose.
+    /// Runs `docker-compose` in the project directory.
     pub(crate) fn docker_compose(&self, args: &[&str]) -> CommandOutput {
         let mut command = Command::new("docker-compose");
         command.args(args).current_dir(self.scratch.join("shop"));
@@ -64,7 +63,7 @@ impl ComposeFixture {
         run(&mut command, COMMAND_TIMEOUT)
     }
 
-    /// Containers of the project as the engine has them.
+    /// The project's containers, as listed by the engine.
     pub(crate) fn rows(&self) -> Vec<Value> {
         let rows = self.berth(&["--output", "json", "compose", "ps", "-a"]);
         serde_json::from_str(rows.ok()).unwrap()
@@ -81,7 +80,7 @@ impl ComposeFixture {
         self.rows().iter().map(name).collect()
     }
 
-    /// What no project leaves: containers, networks and, if they were meant, volumes.
+    /// Asserts that no containers, project networks or volumes remain.
     pub(crate) fn assert_cleaned_up(&self) {
         assert_eq!(self.berth(&["ps", "-a", "-q"]).ok(), "");
         let networks = self.berth(&["network", "ls"]);
@@ -123,7 +122,7 @@ fn a_web_application_linked_to_its_store() {
     assert_eq!(fixture.compose(&["logs", "store"]).ok(), "store-1  | ready");
     assert!(fixture.compose(&["top", "web"]).ok().contains("httpd -f -p 80"));
 
-    // What has not changed stays as it is; what has is made anew.
+    // Unchanged containers are kept; changed ones are recreated.
     let before = fixture.rows();
     let again = fixture.compose(&["up", "-d"]);
     assert_eq!((again.ok(), again.stderr.as_str()), ("", ""));
@@ -194,7 +193,7 @@ configs: {motd: {content: "hello $$you"}}
 #[test]
 fn three_tiers_start_in_dependency_order() {
     let fixture = ComposeFixture::new();
-    // Far from those that the engine takes by itself.
+    // Use a subnet far from those that the engine allocates automatically.
     let subnet = fixture.scratch.subnet();
     let parts: Vec<u8> = subnet
         .split('.')
@@ -219,7 +218,7 @@ fn three_tiers_start_in_dependency_order() {
         exec("app", &["wget", "-q", "-O", "-", "http://db:5432/"]),
         "hello from the container"
     );
-    // The two ends do not see each other.
+    // The proxy and the database share no network, so they cannot reach each other.
     let args = [
         "exec",
         "-T",
@@ -263,7 +262,7 @@ fn failed_service_blocks_its_dependents() {
          service_completed_successfully}\n  once:\n    image: app\n    command: sh -c 'exit 3'\n",
     );
     let up = fixture.compose(&["up", "-d"]);
-    up.assert_fails("Container shop-once-1: it ended with exit code 3");
+    up.assert_fails("Container shop-once-1: exited with code 3");
     let states: Vec<Value> = fixture
         .rows()
         .into_iter()
@@ -273,7 +272,7 @@ fn failed_service_blocks_its_dependents() {
     fixture
         .compose(&["up", "-d", "nosuch"])
         .assert_fails("no such service: nosuch");
-    // Without the file the project is known by its labels.
+    // Without the Compose file, the project is found by its labels.
     std::fs::remove_file(fixture.scratch.join("shop/docker-compose.yml")).unwrap();
     fixture.compose(&["ps"]).assert_fails("there is no compose.yaml");
     fixture.compose(&["-p", "shop", "down"]).ok();
@@ -316,7 +315,8 @@ fn services_start_in_dependency_order_after_a_reboot() {
          networks: {default: {ipam: {config: [{subnet: 10.213.77.0/24}]}}}\n",
     );
     fixture.compose(&["up", "-d"]).ok();
-    // While it is away, an engine of another test may take what is free: the subnet is one that none takes by itself.
+    // While the engine is down, another test's engine could allocate a free subnet, so this one is outside
+    // the automatic range.
     fixture.engine.stop();
     fixture.engine.restart();
     let state = |name: &str| {
@@ -328,7 +328,7 @@ fn services_start_in_dependency_order_after_a_reboot() {
     });
     let db = state("shop-db-1");
     assert_eq!(db["Health"]["Status"], "healthy");
-    // Both are UTC, so texts are in the order of times up to the second.
+    // Both timestamps are UTC, so they compare correctly as strings when truncated to seconds.
     let second = |state: &Value| state["StartedAt"].as_str().unwrap()[..19].to_owned();
     assert!(second(&db) < second(&web), "{db} {web}");
     fixture.compose(&["down"]).ok();

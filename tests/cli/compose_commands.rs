@@ -1,4 +1,4 @@
-//! `berth compose` where scripts say `docker compose`: the commands and flags that they use.
+//! Tests `berth compose` as a drop-in replacement for the `docker compose` commands and flags that scripts use.
 
 use serde_json::Value;
 
@@ -36,7 +36,7 @@ fn supports_commands_used_by_ci_scripts() {
     ] {
         compose(&format!("{args} up -d web tests")).ok();
     }
-    // What has ended says it, and gives its files.
+    // An exited container reports its exit code, and its files can be copied out.
     assert_eq!(compose("wait tests").code, 3);
     compose("cp tests:/report report").ok();
     let report = std::fs::read_to_string(fixture.scratch.join("shop/report")).unwrap();
@@ -73,7 +73,7 @@ fn supports_commands_used_by_ci_scripts() {
     let version = compose("version --short");
     assert!(version.ok().starts_with("2."), "{version:?}");
 
-    // A need that is optional and belongs to a profile that nobody asked for.
+    // An optional dependency in a profile that is not enabled.
     assert_eq!(compose("run --rm -T tool echo ran").ok(), "ran");
     compose("down").ok();
     fixture.assert_cleaned_up();

@@ -1,4 +1,4 @@
-//! docker-compose and `berth compose` on the same projects.
+//! Tests that `docker-compose` and `berth compose` can manage each other's projects.
 
 use crate::compose::ComposeFixture;
 
@@ -39,7 +39,7 @@ fn berth_lists_adopts_and_removes_a_docker_compose_project() {
     fixture
         .compose(&["exec", "-T", "web", "touch", "/data/kept"])
         .ok();
-    // They are made anew once, as the two do not agree on what has changed; volumes stay.
+    // The containers are recreated once, because the two tools detect changes differently; volumes are kept.
     fixture.compose(&["up", "-d"]).ok();
     assert_eq!(fixture.names(), ["shop-db-1", "shop-web-1"]);
     assert_eq!(

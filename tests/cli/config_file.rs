@@ -1,4 +1,4 @@
-//! Settings from a file: `--config` of the servers in TOML, `--config-file` under the name etcd in YAML.
+//! Tests configuration files: TOML with the servers' `--config`, and YAML with `--config-file` when invoked as `etcd`.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -33,7 +33,7 @@ fn flags_override_environment_which_overrides_the_file() {
     let file = scratch.join("berth.toml");
     let port = free_port();
     let text = format!(
-        // As an editor on Windows saves it.
+        // Starts with a byte order mark, as Windows editors write it.
         "\u{feff}# A store.\nname = \"file\"\nlisten-client = [\"127.0.0.1:{port}\"]\nlisten-peer = \"127.0.0.1:0\"\n\
          data-dir = {:?}\nsnapshot-count = 5000\n",
         scratch.join("data").to_str().unwrap()
@@ -56,7 +56,7 @@ fn flags_override_environment_which_overrides_the_file() {
     let mut process = Process::start(command.env("BERTH_CONFIG", &file), &scratch.join("log"));
     assert_eq!(name(&mut process, port), "x");
     assert!(process.stop().success());
-    // etcd's variables count where nothing else is said.
+    // etcd's environment variables apply when nothing else sets the value.
     let url = format!("http://127.0.0.1:{port}");
     let mut command = berth().command(&["store", "--listen-peer", "127.0.0.1:0"]);
     command
@@ -72,7 +72,7 @@ fn config_errors_report_file_line_and_key_before_binding_a_port() {
     let scratch = Scratch::new();
     let file = scratch.join("berth.toml");
     let path = file.to_str().unwrap();
-    // Whoever bound this port would fail.
+    // Occupy the port, so that any attempt to bind it fails.
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let listen = format!("listen-client = \"{}\"\n", taken.local_addr().unwrap());
     for (server, text, expected) in [

@@ -1,4 +1,4 @@
-//! The first command of the README.
+//! Tests `berth demo`, the first command in the README.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
@@ -9,10 +9,11 @@ use nix::sys::signal::Signal;
 
 use crate::berth;
 
-/// Longest a demo may take on a busy machine.
+/// Timeout for the demo on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The demo's temporary directory is made below this one, so that leftovers can be told from others'.
+/// Builds the demo command with `TMPDIR` in the scratch directory, so that its leftovers are distinct from
+/// other tests'.
 fn demo(scratch: &Scratch, flags: &[&str]) -> Command {
     let mut command = berth().command(&[&["demo"], flags].concat());
     command.env("TMPDIR", scratch.path());
@@ -20,17 +21,13 @@ fn demo(scratch: &Scratch, flags: &[&str]) -> Command {
 }
 
 fn expect_clean(scratch: &Scratch) {
-    until(
-        "the end of everything the demo made",
-        Duration::from_secs(60),
-        || {
-            Leftovers::of(&[&scratch.path().to_string_lossy()])
-                .0
-                .is_empty()
-                .then_some(())
-        },
-    );
-    until("the end of its files", Duration::from_secs(60), || {
+    until("cleanup of the demo's resources", Duration::from_secs(60), || {
+        Leftovers::of(&[&scratch.path().to_string_lossy()])
+            .0
+            .is_empty()
+            .then_some(())
+    });
+    until("removal of the demo's files", Duration::from_secs(60), || {
         std::fs::read_dir(scratch.path())
             .unwrap()
             .all(|entry| entry.unwrap().path().ends_with("demo.log"))
@@ -73,7 +70,7 @@ fn interrupted_demo_cleans_up() {
     assert_eq!(demo_interfaces(), before);
 }
 
-/// SIGKILL of the demo itself, at moments spread over its whole run: what it had started goes all the same.
+/// Sends SIGKILL to the demo at points across its run; everything that it started must still be cleaned up.
 #[test]
 fn killed_demo_cleans_up() {
     need_root();
@@ -88,14 +85,14 @@ fn killed_demo_cleans_up() {
         process.kill();
         expect_clean(&scratch);
         until(
-            "the end of the demo's interfaces",
+            "removal of the demo's interfaces",
             Duration::from_secs(10),
             || (demo_interfaces() == before).then_some(()),
         );
     }
 }
 
-/// A server that has only just been started is not known to everybody yet.
+/// Covers the window in which a server has been spawned but is not yet tracked for cleanup.
 #[test]
 fn demo_killed_during_server_start_cleans_up() {
     need_root();
@@ -118,7 +115,7 @@ fn demo_killed_during_server_start_cleans_up() {
     }
 }
 
-/// The interfaces of the host whose names begin as the demo's do.
+/// The host's network interfaces that have the demo's name prefix.
 fn demo_interfaces() -> Vec<String> {
     let mut names: Vec<String> = std::fs::read_dir("/sys/class/net")
         .unwrap()

@@ -1,7 +1,7 @@
-//! `berth dev` on its fixed defaults: a day with it as the README tells it, a stop, and a second start on the same data.
+//! Tests `berth dev` with its defaults: the README workflow, a stop, and a restart on the same data.
 //!
-//! The defaults are one port, one socket and one directory for the whole host: the test gives `dev` a network and a mount
-//! namespace of its own, and a control group, so that it meets nobody.
+//! The default port, socket and directory are host-wide, so the test isolates `dev` in its own network
+//! namespace, mount namespace and cgroup.
 
 use std::process::Command;
 use std::time::Duration;
@@ -10,12 +10,11 @@ use berth_harness::{Process, Scratch, busybox_rootfs, need_root, run, until};
 
 use crate::berth;
 
-/// Longest wait for something that should happen soon, on a busy machine.
+/// Timeout for expected events on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Longest time of one client command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A holder of namespaces with `lo` and with empty `/run` and `/var/lib`.
+/// A process that keeps private namespaces alive, with `lo` up and empty `/run` and `/var/lib`.
 struct Sandbox {
     holder: Process,
 }
@@ -33,7 +32,7 @@ impl Sandbox {
         Self { holder }
     }
 
-    /// A command inside.
+    /// Builds a command that runs in the sandbox's namespaces.
     fn command(&self, args: &[&str]) -> Command {
         let mut command = Command::new("nsenter");
         command.args(["--net", "--mount", "-t", &self.holder.id().to_string(), "--"]);
@@ -44,7 +43,7 @@ impl Sandbox {
         command
     }
 
-    /// What a command inside prints; it must succeed.
+    /// Runs a command in the sandbox, asserts success, and returns its output.
     fn ok(&self, args: &[&str]) -> String {
         run(&mut self.command(args), COMMAND_TIMEOUT).ok().to_owned()
     }
@@ -59,15 +58,15 @@ impl Sandbox {
         let group = scratch.name();
         let line = [&[program.as_str(), "dev", "--cgroup-parent", &group], flags].concat();
         let mut dev = Process::start(&mut self.command(&line), &scratch.join(log));
-        until("both halves", TIMEOUT, || {
+        until("the store and the engine", TIMEOUT, || {
             let output = dev.output();
-            assert!(dev.exit_status().is_none(), "dev ended:\n{output}");
+            assert!(dev.exit_status().is_none(), "dev exited:\n{output}");
             (output.contains("store ready") && output.contains("engine ready")).then_some(())
         });
         dev
     }
 
-    /// The address under which web is registered, once there is one other than `old`.
+    /// Waits until `web` is registered with an address other than `old`, and returns it.
     fn wait_for_registration(&self, old: &str) -> String {
         until("the key of web", TIMEOUT, || {
             let response = self.ok(&[
@@ -84,7 +83,7 @@ impl Sandbox {
     }
 
     fn wait_for_deregistration(&self) {
-        until("the end of the key", TIMEOUT, || {
+        until("removal of the key", TIMEOUT, || {
             let response = self.ok(&[
                 "curl",
                 "-s",
@@ -144,7 +143,11 @@ fn readme_workflow_with_default_settings() {
     assert!(dev.stop().success(), "{}", dev.output());
     let mut dev = sandbox.dev(&scratch, "second.log", &[]);
     assert!(sandbox.ok(&["curl", "-s", message]).contains("\"Hello\""));
-    assert_eq!(sandbox.wait_for_registration(""), second, "the container ran on");
+    assert_eq!(
+        sandbox.wait_for_registration(""),
+        second,
+        "the container kept running"
+    );
     assert_eq!(bridge(), address, "the subnet is kept");
     assert!(sandbox.docker(&["ps"]).contains("web"));
     sandbox.docker(&["stop", "-t", "1", "web"]);
@@ -159,7 +162,7 @@ fn readme_workflow_with_default_settings() {
     }
 }
 
-/// The process that speaks with clients for `dev`.
+/// The pid of the front process, which handles client connections for `dev`.
 fn front_pid(dev: &Process) -> u32 {
     let id = dev.id();
     let children = std::fs::read_dir(format!("/proc/{id}/task")).unwrap();
@@ -209,22 +212,26 @@ fn dev_runs_an_unprivileged_front_process() {
     let address = sandbox.wait_for_registration("");
     assert_eq!(sandbox.docker(&["exec", "web", "echo", "in"]), "in");
 
-    // Nobody could reach the engine any more: all of dev ends, and says why. The container runs on.
+    // Without the front process the engine is unreachable, so `dev` exits and logs why. The container keeps running.
     let front = i32::try_from(front_pid(&dev)).unwrap();
     nix::sys::signal::kill(
         nix::unistd::Pid::from_raw(front),
         nix::sys::signal::Signal::SIGKILL,
     )
     .unwrap();
-    let status = until("the end of dev", TIMEOUT, || dev.exit_status());
+    let status = until("dev to exit", TIMEOUT, || dev.exit_status());
     assert_eq!(status.code(), Some(1), "{}", dev.output());
     let output = dev.output();
     assert!(
-        output.contains("the process that clients talk to has ended"),
+        output.contains("the API front-end process has exited"),
         "{output}"
     );
     let mut dev = sandbox.dev(&scratch, "second.log", &split);
-    assert_eq!(sandbox.wait_for_registration(""), address, "the container ran on");
+    assert_eq!(
+        sandbox.wait_for_registration(""),
+        address,
+        "the container kept running"
+    );
     sandbox.docker(&["rm", "-f", "web"]);
     sandbox.wait_for_deregistration();
     assert!(dev.stop().success(), "{}", dev.output());

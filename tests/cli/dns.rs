@@ -1,4 +1,4 @@
-//! Services by DNS: asked by UDP and TCP, from the engine and from the store, while keys change and the store is away.
+//! Tests DNS service discovery over UDP and TCP, from the engine and the store, with changing keys and store outages.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -21,7 +21,7 @@ use crate::berth;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Who answers by DNS, as its log says.
+/// Reads the DNS listen address from a server's log.
 pub(crate) fn dns_address(log: impl Fn() -> String) -> SocketAddr {
     until("the address of the DNS server", TIMEOUT, || {
         let log = log();
@@ -36,13 +36,13 @@ fn question(name: &str, kind: RecordType) -> Vec<u8> {
     message.to_vec().unwrap()
 }
 
-/// Asks by UDP, again when a datagram was lost.
+/// Sends a query over UDP, retrying if a datagram is lost.
 fn query_udp(server: SocketAddr, name: &str, kind: RecordType) -> Message {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     socket.connect(server).unwrap();
     socket.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
     let mut response = [0; 4096];
-    let length = until(&format!("an answer about {name}"), TIMEOUT, || {
+    let length = until(&format!("a DNS response for {name}"), TIMEOUT, || {
         socket.send(&question(name, kind)).unwrap();
         socket.recv(&mut response).ok()
     });
@@ -68,7 +68,7 @@ fn record_data(message: &Message) -> Vec<String> {
     records.map(|record| record.data.to_string()).collect()
 }
 
-/// Waits until a service has these addresses, in any order; none means that there is no such name.
+/// Waits until a name resolves to these addresses, in any order. An empty list expects NXDOMAIN.
 fn wait_for_addresses(server: SocketAddr, name: &str, addresses: &[&str]) {
     until(&format!("{name} at {addresses:?}"), TIMEOUT, || {
         let message = query_udp(server, name, RecordType::A);
@@ -84,7 +84,8 @@ fn set(store: &Store, key: &str, value: &str) {
     berth().run(&args).ok();
 }
 
-/// Whoever asks takes an answer only from there; of all addresses the kernel would choose another one.
+/// Clients accept a response only from the address they queried, but on a wildcard socket the kernel would
+/// pick another source address.
 #[test]
 fn responses_come_from_the_queried_address() {
     need_root();
@@ -98,7 +99,7 @@ fn responses_come_from_the_queried_address() {
             let at = |host| SocketAddr::from((host, dns_address(|| store.log()).port()));
             for host in [[127, 0, 0, 1], [127, 0, 0, 7]] {
                 wait_for_addresses(at(host), "web.berth.", &["10.0.0.2"]);
-                // This is answered on another way, for others would have to be asked.
+                // This name must be forwarded upstream, so its response takes a different code path.
                 let other = query_udp(at(host), "example.com.", RecordType::A);
                 assert_eq!(other.metadata.response_code, ResponseCode::ServFail);
             }
@@ -139,7 +140,7 @@ fn a_container_is_found_by_dns() {
         record_data(&query_tcp(server, "WEB.berth.", RecordType::A)),
         [address]
     );
-    // What was known is answered while the store is away; what comes after its return is seen.
+    // Cached records are served while the store is down, and changes after its restart are picked up.
     store.kill();
     assert_eq!(
         record_data(&query_udp(server, "web.berth.", RecordType::A)),
@@ -181,16 +182,16 @@ fn store_serves_dns_from_its_own_keys() {
         let response = query_tcp(server, "many.berth.", RecordType::A);
         (response.answers.len() == 40).then_some(())
     });
-    // Some clients ask no other way.
+    // Some clients never retry over TCP, so a truncated response must still carry records.
     let truncated = query_udp(server, "many.berth.", RecordType::A);
     assert!(truncated.metadata.truncation && truncated.answers.len() >= 30);
-    // Those who say nothing, or nothing that can be read, keep nobody out.
+    // Idle connections and malformed datagrams must not block other clients.
     let silent = [(); 300].map(|()| TcpStream::connect(server).unwrap());
     let noise = UdpSocket::bind("127.0.0.1:0").unwrap();
     noise.send_to(&[0xff; 600], server).unwrap();
     assert_eq!(query_tcp(server, "many.berth.", RecordType::A).answers.len(), 40);
     drop(silent);
-    // The port is taken.
+    // Starting a second server on the same DNS port fails.
     let data = scratch.join("other").display().to_string();
     let taken = server.to_string();
     let other = berth().run(&["store", "--data-dir", &data, "--listen-dns", &taken]);
@@ -202,7 +203,7 @@ fn store_serves_dns_from_its_own_keys() {
     );
 }
 
-/// The servers of haproxy that have an address.
+/// The number of HAProxy backend servers that have a resolved address.
 fn resolved_haproxy_servers(socket: &Path) -> usize {
     let mut output = String::new();
     let result = UnixStream::connect(socket).and_then(|mut stream| {
@@ -215,7 +216,7 @@ fn resolved_haproxy_servers(socket: &Path) -> usize {
     })
 }
 
-/// It asks for 512 bytes unless it is told otherwise, and never by TCP.
+/// HAProxy limits responses to 512 bytes by default, and never uses TCP.
 #[test]
 fn haproxy_discovers_more_than_twelve_servers() {
     let scratch = Scratch::new();
@@ -243,7 +244,7 @@ fn haproxy_discovers_more_than_twelve_servers() {
     });
 }
 
-/// The binary with another file of name servers in the place of the host's.
+/// A `berth` wrapper that runs with the given `/etc/resolv.conf` instead of the host's.
 fn berth_with_resolv_conf(scratch: &Scratch, text: &str) -> Berth {
     let (file, program) = (scratch.join("resolv.conf"), scratch.join("berth"));
     std::fs::write(&file, text).unwrap();
@@ -257,7 +258,7 @@ fn berth_with_resolv_conf(scratch: &Scratch, text: &str) -> Berth {
     Berth::new(program)
 }
 
-/// What dig says in its short form, with these words.
+/// Runs `dig` against the server with these arguments, and returns its output.
 fn dig(server: SocketAddr, args: &[&str]) -> String {
     let (at, port) = (format!("@{}", server.ip()), server.port().to_string());
     let mut dig = Command::new("dig");
@@ -273,11 +274,11 @@ fn dig(server: SocketAddr, args: &[&str]) -> String {
 fn external_names_are_forwarded_upstream_but_service_names_are_not() {
     need_root();
     let scratch = Scratch::new();
-    // Addresses of loopback that no other test has: one answers, the other is the store's own.
+    // Loopback addresses unique to this test: one for the upstream server and one for the store.
     let subnet = scratch.subnet().replacen("10.", "127.", 1);
     let at = |last: &str| subnet.replace("0/24", last);
     let mut zone = srv_zone("etcd.test", &[1]);
-    // The type A.
+    // Record type 1 is A.
     zone.insert(("h1.test".to_owned(), 1), vec![vec![192, 0, 2, 9]]);
     let host = Dns::start_at(format!("{}:53", at("53")).parse().unwrap(), zone);
     let servers = format!("nameserver {}\nnameserver {}\n", at("1"), at("53"));
@@ -294,7 +295,11 @@ fn external_names_are_forwarded_upstream_but_service_names_are_not() {
     let queries_before = host.query_count();
     assert!(dig(server, &["none.svc.test"]).contains("NXDOMAIN"));
     assert!(dig(server, &["+short", "_status.svc.test", "txt"]).contains("state=current"));
-    assert_eq!(host.query_count(), queries_before, "nobody else knows services");
+    assert_eq!(
+        host.query_count(),
+        queries_before,
+        "service names are not forwarded"
+    );
     assert_eq!(dig(server, &["+short", "LocalHost", "a"]), "127.0.0.1\n");
     assert_eq!(dig(server, &["+short", "-x", "10.9.0.2"]), "web.svc.test.\n");
     assert_eq!(host.query_count(), queries_before + 1);
@@ -307,7 +312,8 @@ fn external_names_are_forwarded_upstream_but_service_names_are_not() {
     );
     wait_for_addresses(server, "blue.web.svc.test.", &["10.9.0.2"]);
     assert!(dig(server, &["+short", "web1.web.svc.test", "txt"]).contains("tag=blue"));
-    // A host that has a name for the others: its address belongs to the answer, or programs find none.
+    // For an instance registered by host name, the response must include that host's address, or stub
+    // resolvers find none.
     set(&store, "/services/far/80-tcp", "h1.test:80");
     until("the address of a host", TIMEOUT, || {
         (dig(server, &["+short", "far.svc.test", "a"]) == "h1.test.\n192.0.2.9\n").then_some(())

@@ -1,4 +1,4 @@
-//! Services by name from inside of containers, in every kind of network, as docker's client makes them.
+//! Tests service name resolution inside containers, on each kind of network created with the Docker CLI.
 
 use std::time::{Duration, Instant};
 
@@ -8,10 +8,10 @@ use crate::berth;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Longest time in which it is known that nobody has a name: no server is waited for.
+/// Time limit for a failed lookup, which must not wait for an upstream server.
 const MAX_FAILED_LOOKUP_TIME: Duration = Duration::from_secs(4);
 
-/// A container with a web server, and one that asks, in each of these networks.
+/// Each of these networks gets a web server container and a client container.
 const NETWORKS: [&str; 3] = ["bridge", "front", "inner"];
 
 fn run(docker: &DockerCli, name: &str, args: &[&str]) {
@@ -20,7 +20,7 @@ fn run(docker: &DockerCli, name: &str, args: &[&str]) {
     docker.ok(&[&run[..], &serve].concat());
 }
 
-/// What a container gets from a service.
+/// Fetches a service's index page from inside a container.
 fn fetch(docker: &DockerCli, from: &str, service: &str) -> String {
     let url = format!("http://{service}.berth/index.html");
     let fetch = ["busybox", "timeout", "10", "wget", "-q", "-O", "-", &url];
@@ -28,7 +28,7 @@ fn fetch(docker: &DockerCli, from: &str, service: &str) -> String {
 }
 
 fn wait_until_reachable(docker: &DockerCli, from: &str, service: &str) {
-    until(&format!("{service}.berth answers {from}"), TIMEOUT, || {
+    until(&format!("{service}.berth responds to {from}"), TIMEOUT, || {
         fetch(docker, from, service).contains("hello").then_some(())
     });
 }
@@ -67,7 +67,7 @@ fn containers_find_services_by_name() {
         }
     };
     assert_all_reachable();
-    // Nobody's name, and an address that leads nowhere, which is none.
+    // Unknown names, and a service whose address is unreachable from the client, do not resolve.
     for (user, service) in [
         ("user-bridge", "nobody"),
         ("user-inner", "nobody"),
@@ -84,7 +84,7 @@ fn containers_find_services_by_name() {
     engine.kill();
     engine.restart();
     assert_all_reachable();
-    // Without an engine the host's servers are asked again.
+    // While the engine is stopped, containers use the host's name servers; a restart must switch them back.
     let servers = || docker.ok(&["exec", "user-bridge", "cat", "/etc/resolv.conf"]);
     let with_engine = servers();
     engine.stop();

@@ -1,4 +1,4 @@
-//! `berth elect` on a store: its leader module keeps the queue of those who stand.
+//! Tests `berth elect` against a store, whose leader module keeps the queue of candidates.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ fn elect(scratch: &Scratch, endpoints: &str, name: &str) -> Process {
     Process::start(&mut berth().command(&args), &output)
 }
 
-/// The leader that the module tells of.
+/// The current leader according to the leader module.
 fn leader(store: &Store) -> String {
     let response = request(store.address(), "GET", "/mod/v2/leader/who/leads", &[], b"");
     response.unwrap().text()
@@ -47,11 +47,11 @@ fn next_candidate_leads_when_the_leader_is_killed() {
     let mut one = elect(&scratch, &url, "one");
     wait_leader(&store, "one");
     let mut two = elect(&scratch, &url, "two");
-    until("the place of two", TIMEOUT, || {
+    until("two to join the queue", TIMEOUT, || {
         (candidate_count(&store) == 2).then_some(())
     });
     let mut three = elect(&scratch, &url, "three");
-    until("the place of three", TIMEOUT, || {
+    until("three to join the queue", TIMEOUT, || {
         (candidate_count(&store) == 3).then_some(())
     });
     for contender in [&one, &two, &three, &watching] {
@@ -67,12 +67,12 @@ fn next_candidate_leads_when_the_leader_is_killed() {
         });
     }
     assert!(two.stop().success(), "{}", two.output());
-    // Without waiting for the end of its time.
+    // A clean stop hands over leadership without waiting for the TTL.
     wait_leader(&store, "three");
     until("all leaders to be printed", TIMEOUT, || {
         (watching.output() == "one\ntwo\nthree\n").then_some(())
     });
-    until("the leader to know", TIMEOUT, || {
+    until("the leader to see its election", TIMEOUT, || {
         (three.output() == "one\ntwo\nthree\n").then_some(())
     });
     assert!(three.stop().success());
@@ -95,17 +95,17 @@ fn removed_leader_campaigns_again() {
     let mut one = elect(&scratch, &url, "one");
     wait_leader(&store, "one");
     let mut two = elect(&scratch, &url, "two");
-    until("the place of two", TIMEOUT, || {
+    until("two to join the queue", TIMEOUT, || {
         (candidate_count(&store) == 2).then_some(())
     });
     let target = "/mod/v2/leader/who/leads?name=one";
     let removed = request(store.address(), "DELETE", target, &[], b"").unwrap();
     assert_eq!(removed.status, 200);
     wait_leader(&store, "two");
-    until("one to know", TIMEOUT, || {
-        one.output().contains("one leads no longer").then_some(())
+    until("one to notice", TIMEOUT, || {
+        one.output().contains("one is no longer the leader").then_some(())
     });
-    until("one to stand again", TIMEOUT, || {
+    until("one to campaign again", TIMEOUT, || {
         (candidate_count(&store) == 2).then_some(())
     });
     two.kill();
@@ -116,7 +116,7 @@ fn removed_leader_campaigns_again() {
     assert!(one.stop().success());
 }
 
-/// The store may know that it leads before it does.
+/// The store may have elected a candidate before the candidate learns of it.
 #[test]
 fn candidate_stopped_while_being_elected_leaves_no_leader() {
     let scratch = Scratch::new();
@@ -147,10 +147,10 @@ fn election_survives_member_failure() {
         (output_without_diagnostics(&one) == "one\n").then_some(())
     });
     let mut two = elect(&scratch, &urls, "two");
-    until("two to stand", TIMEOUT, || {
+    until("two to campaign", TIMEOUT, || {
         (output_without_diagnostics(&two) == "one\n").then_some(())
     });
-    // Both talk to the first member of the list.
+    // Both candidates are connected to the first member in the list.
     cluster.kill(0);
     one.kill();
     until("two to lead", TIMEOUT, || {

@@ -1,4 +1,4 @@
-//! The flags of Debian's etcd under berth's name `etcd`: each is known, and what has no effect says so.
+//! berth invoked as `etcd` recognizes every flag of Debian's etcd and warns about those that have no effect.
 
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::symlink;
@@ -12,7 +12,7 @@ use crate::berth;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Flags that have no effect, with values that they have nowhere by default.
+/// Flags that have no effect, set to non-default values.
 const NO_OP_FLAGS: &[&str] = &[
     "--max-snapshots=3",
     "--max-wals=3",
@@ -40,15 +40,15 @@ const NO_OP_FLAGS: &[&str] = &[
     "--experimental-warning-apply-duration=1s",
 ];
 
-/// Flags that are refused, and the reason.
+/// Rejected flags and their expected error messages.
 const REJECTED_FLAGS: &[(&str, &str)] = &[
-    ("--wal-dir=x", "log and images are in --data-dir"),
-    ("--experimental-enable-v2v3=/x", "v2 has keys of its own"),
+    ("--wal-dir=x", "log and snapshots are in --data-dir"),
+    ("--experimental-enable-v2v3=/x", "v2 has a separate keyspace"),
     ("--enable-v2=false", "the v2 API is always served"),
     ("--log-outputs=stdout", "the log goes to standard error"),
-    ("--logger=odd", "the log has one form"),
-    ("--metrics=odd", "/metrics has all there are"),
-    ("--cipher-suites=odd", "is no cipher suite"),
+    ("--logger=odd", "there is only one log format"),
+    ("--metrics=odd", "/metrics always includes all metrics"),
+    ("--cipher-suites=odd", "is not a known cipher suite"),
     (
         "--discovery-fallback=odd --discovery=http://127.0.0.1:1/x",
         "it can be exit or proxy",
@@ -84,7 +84,7 @@ impl EtcdSymlink {
     }
 }
 
-/// The names in the help of the real one.
+/// The flag names in the real etcd's `--help` output.
 fn etcd_flag_names() -> Vec<String> {
     let output = run(
         Command::new("/usr/bin/etcd").arg("--help").stdin(Stdio::null()),
@@ -102,10 +102,10 @@ fn etcd_flag_names() -> Vec<String> {
 fn every_etcd_flag_is_recognized() {
     let etcd = EtcdSymlink::new();
     let names = etcd_flag_names();
-    assert!(names.len() > 70, "the help of etcd was not read: {names:?}");
+    assert!(names.len() > 70, "cannot parse etcd's help: {names:?}");
     for name in names {
         let arg = format!("--{name}=\u{1}");
-        // What follows is none: nothing is started. A flag that is not known is told of first.
+        // The trailing unknown flag prevents startup. If the tested flag were unknown too, it would be reported first.
         let output = run(&mut etcd.command(&[&arg, "--no-such-flag"]), TIMEOUT);
         assert_eq!(output.code, 2, "{name}: {}", output.stderr);
         assert!(
@@ -119,7 +119,7 @@ fn every_etcd_flag_is_recognized() {
 #[test]
 fn no_op_flags_log_a_warning() {
     let etcd = EtcdSymlink::new();
-    // It ends when it finds the address in use.
+    // Occupy the port so that the server exits with "address in use".
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", taken.local_addr().unwrap());
     let mut args = vec!["--listen-client-urls", &url, "--advertise-client-urls", &url];
@@ -131,7 +131,7 @@ fn no_op_flags_log_a_warning() {
         let line = format!("{name} has no effect: ");
         assert!(output.stderr.contains(&line), "no {line:?} in {}", output.stderr);
     }
-    // What asks for how it is anyway needs no word.
+    // Flags that match berth's fixed behaviour cause no warning.
     args.truncate(4);
     args.extend([
         "--pre-vote",
@@ -163,9 +163,9 @@ fn unsupported_flags_are_rejected_with_a_reason() {
     assert!(!etcd.scratch.join("default.etcd").exists());
 }
 
-/// The status of a request that names a host.
+/// The HTTP status of a request with the given `Host` header.
 fn status(address: SocketAddr, host: &str) -> u16 {
-    // A header of the request counts before the one that the client would put in.
+    // `-H` overrides curl's default `Host` header.
     let mut command = Command::new("curl");
     command.args(["-s", "-o", "/dev/null", "-w", "%{http_code}", "-H"]);
     command.args([format!("Host: {host}"), format!("http://{address}/v2/keys/")]);
@@ -224,7 +224,7 @@ fn store_command_supports_host_whitelist_and_metrics_listener() {
     assert_eq!(status(store.address(), "b.example"), 421);
     let response = request(metrics.parse().unwrap(), "GET", "/health", &[], b"").unwrap();
     assert_eq!(response.status, 200, "{}", response.text());
-    // Without a certificate nothing can be served over TLS.
+    // An HTTPS listener requires a certificate.
     let args = [
         "store",
         "--data-dir",

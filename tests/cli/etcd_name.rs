@@ -1,5 +1,5 @@
-//! berth under the name etcd: command lines that are known from units and compose files, Debian's etcdctl against it, and
-//! what is refused; the lock module of a store under `berth lock`.
+//! Tests of berth invoked as `etcd`: common command lines from systemd units and Compose files, Debian's
+//! etcdctl as client, and rejected flags. Also `berth lock` with the store's lock module.
 
 use std::net::{Ipv6Addr, SocketAddr};
 use std::os::unix::fs::symlink;
@@ -12,12 +12,12 @@ use berth_harness::{CommandOutput, Process, Scratch, Store, free_port, request, 
 
 use crate::berth;
 
-/// From exec to the first answer, on a busy machine: an idle one needs a fifth of a second.
+/// Limit from exec to the first response, allowing for a busy machine. An idle machine needs 0.2 s.
 const MAX_STARTUP_TIME: Duration = Duration::from_secs(10);
-/// Longest time of anything else.
+/// Timeout for all other waits.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// berth in a directory of its own, called etcd.
+/// A symlink named `etcd` to the berth binary, in a temporary directory.
 struct EtcdSymlink {
     scratch: Scratch,
     program: PathBuf,
@@ -31,7 +31,7 @@ impl EtcdSymlink {
         Self { scratch, program }
     }
 
-    /// A command line with none of the caller's settings; `$NAME=VALUE` is a variable.
+    /// Builds a command without inherited etcd or berth settings. `$NAME=VALUE` sets an environment variable.
     fn command(&self, args: &str) -> Command {
         let mut command = Command::new(&self.program);
         command.current_dir(self.scratch.path()).stdin(Stdio::null());
@@ -56,7 +56,7 @@ impl EtcdSymlink {
         run(&mut self.command(args), TIMEOUT)
     }
 
-    /// Starts it, and waits until it is healthy.
+    /// Starts the server and waits until it is healthy.
     fn start(&self, args: &str, client: u16) -> Process {
         let started = Instant::now();
         let mut process = Process::start(&mut self.command(args), &self.scratch.join("log"));
@@ -78,7 +78,7 @@ fn healthy(port: u16) -> bool {
     request(local(port), "GET", "/health", &[], b"").is_ok_and(|response| response.text().contains("true"))
 }
 
-/// As with Go's programs, which etcd is one of.
+/// Like etcd and other Go programs, listening on 0.0.0.0 also accepts IPv6.
 #[test]
 fn ipv4_wildcard_also_listens_on_ipv6() {
     if !Path::new("/proc/net/if_inet6").exists() {
@@ -100,7 +100,7 @@ fn ipv4_wildcard_also_listens_on_ipv6() {
     }
 }
 
-/// Command lines with `C` for the client's port and `P` for the other one, and the directory of their data.
+/// Command lines and their expected data directories. `C` stands for the client port, `P` for the peer port.
 const COMMAND_LINES: [(&str, &str); 6] = [
     (
         "--name m0 --data-dir data --listen-client-urls http://127.0.0.1:C --advertise-client-urls http://127.0.0.1:C \
@@ -213,7 +213,7 @@ fn invalid_flags_are_rejected_before_binding_a_port() {
         (
             "--discovery-srv example.org --initial-cluster default=http://localhost:2380,b=http://h:1",
             1,
-            "--discovery-srv: not together with --initial-cluster",
+            "--discovery-srv: cannot be used with --initial-cluster",
         ),
         ("--config-file c.yml", 1, "c.yml: No such file"),
         ("-peers 127.0.0.1:7001", 1, "--initial-cluster"),
@@ -283,7 +283,7 @@ fn supports_cors_and_runtime_log_level_change() {
     let level = br#"{"Level":"DEBUG"}"#;
     let changed = request(store.address(), "PUT", "/config/local/log", &[], level).unwrap();
     assert_eq!(changed.status, 204);
-    // A connection that is cut off is told of at this level.
+    // Aborted connections are logged at debug level.
     until("a line at the new level", TIMEOUT, || {
         drop(
             std::net::TcpStream::connect(store.address())
@@ -336,11 +336,15 @@ fn lock_module_provides_mutual_exclusion() {
     );
     until("the first holder", TIMEOUT, || std::fs::read_to_string(log).ok());
     let mut gone = lock("gone", &format!("echo never >>{log}"));
-    until("the second place", TIMEOUT, || (queue_len() == 2).then_some(()));
+    until("the second queue entry", TIMEOUT, || {
+        (queue_len() == 2).then_some(())
+    });
     let mut last = lock("last", &format!("echo next >>{log}"));
-    until("the third place", TIMEOUT, || (queue_len() == 3).then_some(()));
+    until("the third queue entry", TIMEOUT, || {
+        (queue_len() == 3).then_some(())
+    });
     gone.kill();
-    until("the end of the second place", TIMEOUT, || {
+    until("removal of the killed waiter", TIMEOUT, || {
         (queue_len() == 2).then_some(())
     });
     std::fs::write(go, "").unwrap();
@@ -348,10 +352,10 @@ fn lock_module_provides_mutual_exclusion() {
     assert_eq!(last.wait(TIMEOUT).code(), Some(0));
     assert_eq!(std::fs::read_to_string(log).unwrap(), "in\nout\nnext\n");
     assert_eq!(queue_len(), 0);
-    // The store may know who holds the lock before the holder does.
+    // The signal may arrive after the store grants the lock but before the client learns of it.
     for _ in 0..5 {
         let mut brief = lock("brief", "exec sleep 60");
-        until("its place", TIMEOUT, || (queue_len() == 1).then_some(()));
+        until("the queue entry", TIMEOUT, || (queue_len() == 1).then_some(()));
         brief.signal(nix::sys::signal::Signal::SIGTERM);
         brief.wait(TIMEOUT);
         assert_eq!(queue_len(), 0, "{}", brief.output());

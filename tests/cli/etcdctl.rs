@@ -1,5 +1,5 @@
-//! berth under the name etcdctl, line by line beside Debian's etcdctl, both against the same etcd; and the key commands
-//! that etcdctl does not have.
+//! Compares berth invoked as `etcdctl` with Debian's etcdctl, command by command, against the same etcd. Also
+//! tests the key commands that etcdctl lacks.
 
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
@@ -10,14 +10,14 @@ use berth_harness::{CommandOutput, Etcd, Process, Scratch, run, until};
 
 use crate::berth;
 
-/// The reference.
+/// The reference implementation: Debian's etcdctl.
 pub(crate) const REAL_ETCDCTL: &str = "/usr/bin/etcdctl";
 
-/// Longest time of one command.
+/// Timeout per command.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Command lines in the order in which they run. `@` is a directory of its own for each program, `^` the index at which
-/// the program's run begins. A line in front of which `TEXT |` stands gets the text on standard input.
+/// Command lines, run in order. `@` expands to a per-program key directory, `^` to the etcd index at the
+/// start of that program's run. A `TEXT |` prefix supplies stdin.
 const TABLE: &str = include_str!("etcdctl/table.txt");
 
 pub(crate) struct Etcdctl {
@@ -52,8 +52,8 @@ impl Etcdctl {
         run(&mut command, TIMEOUT)
     }
 
-    /// What is to be the same: names, indexes and times of the run are taken out, and of a help only the first line
-    /// counts, for its sentences are berth's own.
+    /// Normalizes output for comparison by masking run-specific names, indexes and times. Only the first line
+    /// of help text is kept, because berth words the rest differently.
     pub(crate) fn normalize(&self, finished: &CommandOutput) -> (i32, String, String) {
         let stdout = if finished.stdout.starts_with("Incorrect Usage") || finished.stdout.starts_with("NAME:")
         {
@@ -77,18 +77,18 @@ impl Etcdctl {
             rest = &rest[at..];
             let end = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());
             let number: u64 = rest[..end].parse().unwrap_or(0);
-            // A year, and with it the rest of a time.
+            // A year starts a timestamp: mask the whole timestamp.
             if end == 4 && rest[end..].starts_with('-') {
                 plain.push_str("TIME");
                 rest = rest.trim_start_matches(|c: char| c.is_ascii_digit() || "-:.TZ".contains(c));
                 continue;
             }
-            // A number that is a part of a member's id is no index, and neither is a port.
+            // Ports and digits within a member ID are not indexes.
             let alone = !plain.ends_with(|c: char| c.is_ascii_alphanumeric())
                 && !rest[end..].starts_with(|c: char| c.is_ascii_alphanumeric());
             let index = end < 5 || end == 20 && rest.starts_with('0');
             if plain.ends_with("\"ttl\":") || plain.ends_with("TTL: ") {
-                // It runs down, and a busy machine takes its time between a write and a look.
+                // Round the TTL up: on a busy machine it counts down between the write and the read.
                 plain.push_str(&number.next_multiple_of(10).to_string());
             } else if alone && index && number >= self.base_index {
                 plain.push_str(&format!("+{}", number - self.base_index));
@@ -121,7 +121,7 @@ fn every_command_matches_real_etcdctl() {
         (PathBuf::from(REAL_ETCDCTL), "/table-r"),
         (etcdctl_symlink(scratch.path()), "/table-b"),
     ];
-    // Indexes begin above every number that stands in the table for itself.
+    // Raise the etcd index above every literal number in the table.
     until("an index above 500", TIMEOUT, || {
         for _ in 0..50 {
             berth_harness::request(etcd.address(), "PUT", "/v2/keys/pad?value=1", &[], b"").unwrap();
@@ -333,7 +333,7 @@ fn lock_provides_mutual_exclusion() {
     );
     until("the first holder", TIMEOUT, || std::fs::read_to_string(log).ok());
     let mut second = lock("second", &format!("echo next >>{log}"));
-    until("the second place", TIMEOUT, || {
+    until("the second queue entry", TIMEOUT, || {
         let listed = berth().run(&["--endpoints", &url, "ls", "/lock"]);
         (listed.ok().lines().count() == 2).then_some(())
     });
@@ -367,12 +367,17 @@ fn next_candidate_is_elected_when_leader_is_killed() {
     });
     one.kill();
     wait_for_leader("two");
-    // Before it says so it may not know it yet, and would leave the key to its time to live.
+    // Until the candidate prints its own name it may not know it has won, and would let the key expire
+    // instead of deleting it.
     until("two knows that it leads", TIMEOUT, || {
         (two.output().lines().last() == Some("two")).then_some(())
     });
     two.signal(nix::sys::signal::Signal::SIGTERM);
     assert_eq!(two.wait(TIMEOUT).code(), Some(0));
     let gone = berth().run(&["--endpoints", &url, "get", "/leader"]);
-    assert_eq!(gone.code, 4, "the key goes with its leader: {}", gone.stderr);
+    assert_eq!(
+        gone.code, 4,
+        "the leader deletes its key on exit: {}",
+        gone.stderr
+    );
 }

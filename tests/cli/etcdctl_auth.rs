@@ -1,5 +1,5 @@
-//! `user`, `role`, `auth` and `--username`: berth's etcdctl beside Debian's on etcd, Debian's on berth's store, and berth's
-//! own commands.
+//! Tests `user`, `role`, `auth` and `--username`: berth's etcdctl compared with Debian's against etcd,
+//! Debian's etcdctl against berth's store, and berth's native commands.
 
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -11,7 +11,7 @@ use berth_harness::{CommandOutput, Etcd, Scratch, Store};
 use crate::berth;
 use crate::etcdctl::{Etcdctl, REAL_ETCDCTL, etcdctl_symlink};
 
-/// Command lines in the order in which they run. A line in front of which `TEXT |` stands gets the text on standard input.
+/// Command lines, run in order. A `TEXT |` prefix supplies stdin.
 const TABLE: &str = include_str!("etcdctl/auth.txt");
 
 fn lines() -> impl Iterator<Item = &'static str> {
@@ -20,7 +20,8 @@ fn lines() -> impl Iterator<Item = &'static str> {
         .filter(|line| !line.is_empty() && !line.starts_with('#'))
 }
 
-/// What each line comes to on a fresh store. Debian's etcdctl runs stty, which complains where there is no terminal.
+/// Runs each command line against a fresh store and returns the results. Drops the errors from `stty`, which
+/// Debian's etcdctl runs even without a terminal.
 fn run(program: PathBuf, url: &str) -> Vec<(i32, String, String)> {
     let ctl = Etcdctl {
         program,
@@ -68,7 +69,7 @@ fn users_and_roles_match_real_etcdctl_and_etcd() {
     assert!(wrong.is_empty(), "Debian's etcdctl on berth's store\n{wrong}");
 }
 
-/// Runs berth with a text on standard input.
+/// Runs berth with `input` on stdin.
 fn with_input(args: &[&str], input: &str) -> CommandOutput {
     let mut command = berth().command(args);
     command

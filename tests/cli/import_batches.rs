@@ -1,4 +1,4 @@
-//! `berth import --keys` of more keys than it writes one by one.
+//! Tests `berth import --keys` with enough keys to trigger batched writes.
 
 use std::fs;
 
@@ -8,7 +8,7 @@ use crate::berth;
 
 const KEYS: usize = 1250;
 
-/// A bad key in a batch costs only its own line, and the later of two lines of one key counts.
+/// Checks that a bad key fails only its own line, not the batch, and that the last line wins for a duplicate key.
 fn import_twice(url: &str, scratch: &Scratch) {
     let run = |args: &[&str]| berth().run(&[&["--endpoints", url], args].concat());
     let line = |key: &str, value: &str| format!(r#"{{"key":"{key}","value":"{value}","ttl":900}}"#);

@@ -1,4 +1,5 @@
-//! `berth lock`, and others that run a command while they hold something: the command ends with it, and all that it has started.
+//! Tests `berth lock` and similar wrappers: the wrapped command and its descendants stop when the lock or
+//! other held resource is lost.
 
 use std::fs::File;
 use std::path::Path;
@@ -14,8 +15,8 @@ use crate::berth;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A script that goes on for a minute in a child of its own, in a daemon and by itself. All of them have a file open, which is locked
-/// for as long as one of them runs.
+/// A script that sleeps for a minute in a child, in a daemon and in the foreground. All share an `flock` on
+/// `file`, which is held until the last of them exits.
 fn sleeper_script(file: &Path) -> String {
     let file = file.display();
     format!(
@@ -23,7 +24,7 @@ fn sleeper_script(file: &Path) -> String {
     )
 }
 
-/// Whether something of a busy script runs.
+/// Whether any process started by `sleeper_script` is still running.
 fn is_running(file: &Path) -> bool {
     let file = File::open(file).unwrap();
     Flock::lock(file, FlockArg::LockExclusiveNonblock).is_err()
@@ -120,7 +121,7 @@ fn command_gets_lock_index_and_stops_when_lock_is_deleted() {
             refused.stderr
         );
     }
-    // Somebody has removed the place of the holder.
+    // Delete the holder's lock key from another client.
     let file = scratch.join("file");
     let args = ["--endpoints", &url, "lock", "--ttl", "2", "/l", "sh", "-c"];
     let mut lost = Process::start(
@@ -130,7 +131,7 @@ fn command_gets_lock_index_and_stops_when_lock_is_deleted() {
     wait_ready(&file, &mut lost);
     run(&["rm", "--recursive", "/_etcd/mod/lock/l"]).ok();
     assert_eq!(lost.wait(TIMEOUT).code(), Some(1));
-    let why = "the lock is lost: the store does not know it any more";
+    let why = "the lock is lost: it no longer exists in the store";
     assert!(lost.output().contains(why), "{}", lost.output());
     assert!(!is_running(&file));
 }
@@ -155,7 +156,11 @@ fn a_command_does_not_outlive_its_guard() {
     let guard = std::fs::read_to_string(children).unwrap();
     kill(Pid::from_raw(guard.trim().parse().unwrap()), Signal::SIGKILL).unwrap();
     assert_eq!(held.wait(TIMEOUT).code(), Some(1));
-    assert!(held.output().contains("all was killed"), "{}", held.output());
+    assert!(
+        held.output().contains("all processes were killed"),
+        "{}",
+        held.output()
+    );
     assert!(!is_running(&file));
 }
 
@@ -191,13 +196,13 @@ fn commands_exit_with_their_berth_parent() {
         wait_ready(&file, &mut process);
         process.signal(signal);
         process.wait(TIMEOUT);
-        until("the end of the command", TIMEOUT, || {
+        until("the command to exit", TIMEOUT, || {
             (!is_running(&file)).then_some(())
         });
     }
 }
 
-/// A lock is part of a person's job as the command alone would be.
+/// Shell job control works under `berth lock` as it does for the bare command.
 #[test]
 fn a_command_keeps_its_terminal() {
     let scratch = Scratch::new();
@@ -209,7 +214,8 @@ fn a_command_keeps_its_terminal() {
         .env("BERTH_ENDPOINTS", store.url());
     let mut shell = PtyClient::start(&bash);
     shell.expect_output("<1>");
-    // Both sides of a pipe read keys. What is typed has quotes in it, so that it is told from what is printed.
+    // Both sides of the pipeline read from the terminal. Empty quotes in the input distinguish its echo from
+    // the output.
     let reads = |name: &str| format!("sh -c 'read a </dev/tty; echo {name}\"\"=$a; exec cat'");
     shell.send_keys(&format!(
         "$berth lock --ttl 60 /l {} | {}\n",
@@ -222,7 +228,7 @@ fn a_command_keeps_its_terminal() {
     shell.send_keys("\x1a");
     shell.expect_output("<2>");
     shell.send_keys("fg\n");
-    until("the job to go on", TIMEOUT, || {
+    until("the job to resume", TIMEOUT, || {
         shell.send_keys("y\n");
         shell.text().contains("y\r\ny\r\n").then_some(())
     });

@@ -1,4 +1,4 @@
-//! `berth lookup`: where a service answers, from the keys that engines write.
+//! Tests `berth lookup`, which resolves a service's addresses from the keys that engines register.
 
 use std::process::Command;
 use std::time::Duration;
@@ -9,12 +9,12 @@ use crate::berth;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Runs berth on the store.
+/// Runs berth against the store.
 fn run(store: &Store, args: &[&str]) -> CommandOutput {
     berth().run(&[&["--endpoints", &store.url()], args].concat())
 }
 
-/// A store with keys as engines write them, and some that mean nothing to a look-up.
+/// Starts a store with registration keys, plus unrelated keys that lookup must ignore.
 fn start(scratch: &Scratch) -> Store {
     let store = Store::start(&berth(), scratch);
     for (key, value) in [
@@ -65,7 +65,7 @@ fn filters_by_tag_and_reachability() {
     for (key, id, tag, network) in [
         ("80-tcp", "aaaaaaaaaaaa", "shop", ""),
         ("80-tcp.bbbbbbbbbbbb", "bbbbbbbbbbbb", "blog", ""),
-        // The address is one of this host, and the container on another one.
+        // The address is local to this host, but the container is on another host.
         ("80-tcp.cccccccccccc", "cccccccccccc", "blog", "elsewhere:1"),
     ] {
         let address = addresses.next().unwrap();
@@ -128,7 +128,7 @@ fn watch_reprints_the_list_on_each_change() {
     run(&store, &["set", "/services/web/80-tcp", "10.0.0.2:80"]).ok();
     expected += "10.0.0.2:80\n\n";
     wait_for_output(&watch, &expected);
-    // What is no address changes nothing.
+    // A key that holds no address produces no output.
     run(&store, &["set", "/services/web/notes", "see the wiki"]).ok();
     run(
         &store,
@@ -148,11 +148,11 @@ fn watch_reprints_the_list_on_each_change() {
 fn shell_completes_service_names() {
     let scratch = Scratch::new();
     let store = start(&scratch);
-    // What bash does when somebody presses the key.
+    // Simulate pressing Tab in bash.
     let script = "source <(berth completion bash); COMP_WORDS=(berth lookup we); COMP_CWORD=2; COMP_TYPE=9; \
                   _clap_complete_berth berth we; printf '%s\\n' \"${COMPREPLY[@]}\"";
     let programs = berth().program().parent().unwrap().display().to_string();
-    // A store that is slow to answer completes nothing.
+    // Retry, because completion returns nothing if the store responds slowly.
     until("the name of the service", TIMEOUT, || {
         let mut bash = Command::new("bash");
         bash.args(["-c", script])

@@ -1,6 +1,6 @@
-//! The command line: help, completion, keys, containers, the demo.
+//! CLI tests: help, completion, keys, containers and the demo.
 #![forbid(unsafe_code)]
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on says so by a panic")]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod ambassador;
 mod backup;
@@ -36,7 +36,7 @@ fn berth() -> Berth {
     Berth::new(env!("CARGO_BIN_EXE_berth"))
 }
 
-/// What a client printed, without what it said to people.
+/// A client's output without the `berth: ` diagnostic lines.
 fn output_without_diagnostics(client: &Process) -> String {
     let output = client.output();
     let lines = output.lines().filter(|line| !line.starts_with("berth: "));

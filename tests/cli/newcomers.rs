@@ -1,4 +1,4 @@
-//! What people type who come from etcd, consul, docker or redis, and what they have at hand: it works, or they are told what to do.
+//! Commands, tools and files that users bring from etcd, Consul, Docker or Redis either work or produce a helpful hint.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -12,7 +12,7 @@ use berth_harness::{Engine, Scratch, Store, busybox_rootfs, need_root, request, 
 use crate::berth;
 use crate::etcdctl::REAL_ETCDCTL;
 
-/// Longest time of a client that is refused.
+/// Timeout for a command that is expected to fail.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[test]
@@ -89,7 +89,7 @@ fn imports_keys_from_v2_responses_and_pretty_json() {
             "unknown field `header`",
         ),
         ("table", "/a 1\n/b 2\n", "line 2: it is no JSON"),
-        ("cut", "{\n  \"key\": \"/a\",", "it ends in the middle"),
+        ("cut", "{\n  \"key\": \"/a\",", "unexpected end of input"),
     ] {
         let file = scratch.join(name);
         fs::write(&file, text).unwrap();
@@ -126,7 +126,7 @@ fn error_names_the_missing_interpreter_or_program() {
     run(&["build", "-t", "windows", dir.to_str().unwrap()]).ok();
     let dir_mount = format!("{}:/scripts", dir.display());
     let file_mount = format!("{}:/one", dir.join("windows").display());
-    let crlf_hints = ["\"/bin/sh\\r\"", "those of Windows"];
+    let crlf_hints = ["\"/bin/sh\\r\"", "Windows (CRLF) line endings"];
     for (args, expected) in [
         (&["run", "--rm", "windows"][..], &crlf_hints[..]),
         (
@@ -162,10 +162,13 @@ fn error_names_the_missing_interpreter_or_program() {
         "run", "-d", "--name", "up", "-v", &dir_mount, "app", "sleep", "1000",
     ])
     .ok();
-    // As with docker it is the output of the command.
+    // As in Docker, the exec error appears on the command's stdout.
     let refused = run(&["exec", "up", "/scripts/windows"]);
     assert_eq!(refused.code, 127);
-    assert!(refused.stdout.contains("those of Windows"), "{refused:?}");
+    assert!(
+        refused.stdout.contains("Windows (CRLF) line endings"),
+        "{refused:?}"
+    );
     run(&["rm", "-f", "up"]).ok();
     engine.teardown();
     engine.leftovers().expect_none();
@@ -198,7 +201,7 @@ fn commands_of_other_tools_suggest_berth_equivalent() {
             refused.stderr
         );
     }
-    // In a group the same word may mean something else.
+    // As a subcommand, the same name may mean something else.
     let inner = berth().run(&["container", "del", "x"]);
     assert!(
         inner.stderr.contains("Usage: berth container "),
@@ -271,7 +274,7 @@ fn socket_permission_error_says_who_has_access() {
     let scratch = Scratch::new();
     let open = |path: &std::path::Path| fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
     open(scratch.path());
-    // The folder of the program may be closed to others.
+    // Other users may have no access to the binary's directory.
     let program = scratch.join("berth");
     fs::hard_link(berth().program(), &program)
         .or_else(|_| fs::copy(berth().program(), &program).map(drop))

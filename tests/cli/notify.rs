@@ -1,4 +1,4 @@
-//! `berth notify` and `berth exec-watch --service`: what reacts when services change.
+//! Tests `berth notify` and `berth exec-watch --service`, which react to service changes.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -23,7 +23,7 @@ fn run(store: &Store, args: &[&str]) {
     berth().run(&[&["--endpoints", &store.url()], args].concat()).ok();
 }
 
-/// A server that hands on the bodies of requests; the first request fails.
+/// Starts a webhook server that sends request bodies to a channel. The first request gets a 500.
 fn start_webhook() -> (String, mpsc::Receiver<Value>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}/hooks/ops?x=1", listener.local_addr().unwrap());
@@ -87,10 +87,10 @@ fn lost_instances_are_reported_once() {
         &scratch,
         &["notify", "--url", &url, "--command", &command],
     );
-    until("its first look", TIMEOUT, || {
+    until("the initial service listing", TIMEOUT, || {
         notify.output().contains("2 services are followed").then_some(())
     });
-    // One goes, and the other one takes its place; another host vanishes.
+    // One web instance stops and the other takes over its key. The db key expires, as if its host were lost.
     run(&store, &["set", "/services/web/80-tcp", "10.0.0.3:80"]);
     run(&store, &["rm", "/services/web/80-tcp.1"]);
     run(&store, &["set", "--ttl", "1", "/services/db/1-tcp", "10.0.0.2:1"]);
@@ -101,10 +101,10 @@ fn lost_instances_are_reported_once() {
     });
     store.kill();
     let store_lost = |document: &Value| document["notices"][0]["what"] == "store";
-    until("the end of the store at the hook", TIMEOUT, || {
+    until("the store outage notice at the webhook", TIMEOUT, || {
         bodies.recv_timeout(TIMEOUT).ok().filter(store_lost)
     });
-    until("the end of the store at the command", TIMEOUT, || {
+    until("the store outage notice at the command", TIMEOUT, || {
         fs::read_to_string(&file)
             .unwrap()
             .contains("the store has no majority")
@@ -129,7 +129,7 @@ fn in_flight_notice_is_delivered_before_exit() {
         file.display()
     );
     let mut notify = start(&store, &scratch, &["notify", "--command", &command]);
-    until("its first look", TIMEOUT, || {
+    until("the initial service listing", TIMEOUT, || {
         notify.output().contains("1 services are followed").then_some(())
     });
     run(&store, &["rm", "/services/web/80-tcp"]);

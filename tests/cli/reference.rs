@@ -1,10 +1,10 @@
-//! `docs/REFERENCE.md` names every setting of the servers, with the value that holds without it.
+//! Checks that `docs/REFERENCE.md` lists every server flag with its default.
 
 use std::path::Path;
 
 use crate::berth;
 
-/// A flag of `--help` with the text below it.
+/// A flag and its default, parsed from `--help`.
 struct Setting<'a> {
     flag: &'a str,
     default: Option<&'a str>,
@@ -18,7 +18,7 @@ fn the_reference_has_every_setting() {
     let mut seen = 0;
     for command in ["store", "engine", "proxy", "ambassador"] {
         let help = berth().run(&[command, "--help"]);
-        // What every command has, clients too, is not a setting of a server.
+        // Skip the global flags, which are not server settings.
         let own = help.ok().split("\nConnections:").next().unwrap();
         for setting in settings(own) {
             seen += 1;
@@ -45,7 +45,7 @@ fn settings(help: &str) -> Vec<Setting<'_>> {
     for line in help.lines() {
         let text = line.trim_start();
         let name = text.split_once(", ").map_or(text, |(_, long)| long);
-        // What explains a flag is indented further than the flag.
+        // A flag's description is indented further than the flag.
         if [2, 6].contains(&(line.len() - text.len()))
             && name.starts_with("--")
             && let Some(flag) = name.split(' ').next()

@@ -1,4 +1,4 @@
-//! `berth register`: processes that are no containers are found while they run and work.
+//! Tests `berth register`, which makes non-container processes discoverable while they are running and healthy.
 
 use std::fs;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::berth;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How many signals a command gets while checks start.
+/// Number of signals sent to the command while health checks are being spawned.
 const SIGNAL_COUNT: usize = 200;
 
 fn register(store: &Store, scratch: &Scratch, args: &[&str]) -> Process {
@@ -19,7 +19,7 @@ fn register(store: &Store, scratch: &Scratch, args: &[&str]) -> Process {
     Process::start(&mut berth().command(&args), &scratch.join("register.log"))
 }
 
-/// Waits until a service answers at these addresses, and nowhere else.
+/// Waits until the service resolves to exactly these addresses.
 fn wait_for_addresses(store: &Store, service: &str, expected: &str) {
     until(&format!("{service} at {expected:?}"), TIMEOUT, || {
         let found = berth().run(&["--endpoints", &store.url(), "lookup", service]);
@@ -37,7 +37,7 @@ fn process_is_registered_while_healthy() {
     let healthy_marker = scratch.join("works");
     let check = format!("script:test -e {}", healthy_marker.display());
     let last = scratch.join("last");
-    // On SIGTERM it notes what the store knows of it. It does not outlive a `berth register` that is killed.
+    // On SIGTERM the script saves its registration keys to a file. It also exits if `berth register` is killed.
     let script = format!(
         "trap 'curl -s {}/v2/keys/services/db > {}; exit 7' TERM; while kill -0 $PPID; do sleep 0.05; done",
         store.url(),
@@ -69,7 +69,10 @@ fn process_is_registered_while_healthy() {
     process.signal(Signal::SIGTERM);
     assert_eq!(process.wait(TIMEOUT).code(), Some(7), "{}", process.output());
     let last = fs::read_to_string(&last).unwrap();
-    assert!(last.contains("\"errorCode\":100"), "its keys go first: {last}");
+    assert!(
+        last.contains("\"errorCode\":100"),
+        "keys must be deleted before the signal is forwarded: {last}"
+    );
 }
 
 #[test]
@@ -81,7 +84,7 @@ fn signals_are_forwarded_while_a_check_is_spawning() {
         "trap 'echo >> {}' USR1; trap 'exit 0' TERM; echo >> {0}; while kill -0 $PPID; do sleep 0.01; done",
         got.display()
     );
-    // Checks start again and again: there is always one that is about to.
+    // With such a short interval, a health check is always about to start.
     let args = [
         "--name",
         "db",
@@ -99,7 +102,7 @@ fn signals_are_forwarded_while_a_check_is_spawning() {
     let mut process = register(&store, &scratch, &args);
     let lines = || fs::read(&got).map_or(0, |lines| lines.len());
     for signals in 1..=SIGNAL_COUNT {
-        until("the signal to be handed on", TIMEOUT, || {
+        until("the signal to be forwarded", TIMEOUT, || {
             (lines() >= signals).then_some(())
         });
         process.signal(Signal::SIGUSR1);
@@ -128,7 +131,7 @@ fn registers_services_from_a_file_and_reloads_it() {
     fs::write(&marker, "").unwrap();
     wait_for_addresses(&store, "web", "10.0.0.5:80");
     save("db:\n  port: 1\n");
-    until("the mistake to be told", TIMEOUT, || {
+    until("the error to be logged", TIMEOUT, || {
         let logged = "stay as they are: ";
         let logged = process.output().contains(logged)
             && process.output().contains("line 2: db: there is no setting port");
@@ -164,13 +167,14 @@ fn initially_failing_check_is_reported() {
         let args = [&["--endpoints", &url, "register"], &args[..]].concat();
         Process::start(&mut berth().command(&args), &scratch.join(&format!("{name}.log")))
     };
-    // A whole URL, as consul has it: another server than the one that is registered.
+    // As in Consul, the check can be a full URL on a server other than the registered one.
     let _works = start("works", &url(store.address().port(), "health"));
     wait_for_addresses(&store, "works", "10.0.0.5:80");
     let fails = start("fails", &url(closed, "health"));
     until("the reason on standard error", TIMEOUT, || {
         let output = fails.output();
-        let is_reported = output.contains("not found until its check succeeds") && output.contains("refused");
+        let is_reported =
+            output.contains("not discoverable until its check succeeds") && output.contains("refused");
         is_reported.then_some(())
     });
     let why = until("the reason by berth why", TIMEOUT, || {

@@ -1,4 +1,5 @@
-//! `berth template`: files follow keys and services, whole or not at all, and haproxy serves on meanwhile.
+//! Tests `berth template`: files are updated atomically when keys and services change, and haproxy keeps
+//! serving across reloads.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -24,7 +25,7 @@ fn set(store: &Store, key: &str, value: &str) {
     run(store, &["set", key, value]).ok();
 }
 
-/// `berth template` that goes on, with its output in a file.
+/// Starts `berth template` in watch mode, logging to a file.
 fn start_template(store: &Store, scratch: &Scratch, args: &[&str]) -> Process {
     let url = store.url();
     let args = [&["--endpoints", &url, "template", "--wait", "20ms:1s"], args].concat();
@@ -78,7 +79,7 @@ fn files_are_replaced_atomically() {
     store.kill();
     wait_for_log("the files stay as they are until the store is back");
     store.restart();
-    // What is as it was reloads nothing.
+    // Unchanged output triggers no reload.
     set(&store, "/app/port", "1");
     set(&store, "/app/port", "2");
     wait_file(&target, "port 2\n10.0.0.2 80\n");
@@ -123,7 +124,7 @@ fn templates_accept_bom_crlf_and_utf16() {
     render(b"\n").assert_fails("a.tmpl: it is empty");
     render(b"\n{{getvv \"/x\"}}").assert_fails("a.tmpl line 2: there is no function \"getvv\"");
     render(b"\n\n{{if}}").assert_fails("a.tmpl line 3: ");
-    render(b"global\n{{end}}\nlisten web\n").assert_fails("a.tmpl line 2: {{end}} is one too many");
+    render(b"global\n{{end}}\nlisten web\n").assert_fails("a.tmpl line 2: {{end}} is unexpected");
     render(b"global\n{{if true}}\nlisten web\n").assert_fails("a.tmpl line 2: {{if}} has no {{end}}");
     render(b"{{range gets \"/app/*\"}}\n{{.Valu}}{{end}}")
         .assert_fails("line 2: there is no .Valu, only .Key, .Value");
@@ -235,7 +236,7 @@ fn renders_confd_template_resources() {
         .permissions()
         .mode();
     assert_eq!(mode & 0o7777, 0o600);
-    // confd's own prefix goes before; it follows as other templates do.
+    // The global prefix in `confd.toml` takes precedence. Resources are watched like any other template.
     save("confd.toml", "backend = \"etcdv2\"\nprefix = \"/test\"\n");
     let all = dir.join("conf.d/all.toml").display().to_string();
     let reload = format!("cp {{{{.src}}}} {}; test -e {{{{.dest}}}}", scratch_path("copy"));
@@ -256,7 +257,7 @@ fn renders_confd_template_resources() {
     .assert_fails("--reload: echo {{.scr}}: there is no {{.scr}}, only {{.src}}");
 }
 
-/// A server that answers each request with its name.
+/// An HTTP server that responds with "ok" and counts requests.
 struct Backend {
     address: SocketAddr,
     requests: Arc<AtomicUsize>,
@@ -276,7 +277,7 @@ impl Backend {
                     return;
                 }
                 let mut stream = stream.unwrap();
-                // Whether it is there at all is asked without a request.
+                // Ignore TCP probes, which connect without sending a request.
                 if stream.read(&mut [0; 4096]).is_ok_and(|length| length > 0) {
                     counted.fetch_add(1, Ordering::SeqCst);
                     let response = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\nConnection: close\r\n\r\nok";

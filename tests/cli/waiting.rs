@@ -1,4 +1,4 @@
-//! Clients that wait: for a store that is not there yet, and on after it has started again.
+//! Long-running commands wait for the store to start and reconnect after it restarts.
 
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ fn clients_wait_for_store_and_survive_its_restart() {
     let mut lookup = client("lookup", &["lookup", "web", "--watch"]);
     let mut watch = client("watch", &["watch", "--forever", "/k"]);
     for client in [&lock, &leader, &lookup, &watch] {
-        until("a word about the store", TIMEOUT, || {
+        until("the store-unavailable message", TIMEOUT, || {
             client.output().contains("until the store is back").then_some(())
         });
     }
@@ -58,7 +58,7 @@ fn clients_wait_for_store_and_survive_its_restart() {
     wait_for_output(&mut watch, "first\n");
     let mut next = client("next", &["lock", "--ttl", "10", "/l", "echo", "mine"]);
     let mut candidate = client("candidate", &["elect", "--ttl", "10", "/e", "two"]);
-    until("both to stand", TIMEOUT, || {
+    until("both waiters to be queued", TIMEOUT, || {
         let count = |name: &str| {
             run(&["ls", &format!("/_etcd/mod/lock/{name}")])
                 .stdout

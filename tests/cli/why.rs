@@ -1,11 +1,11 @@
-//! `berth why`: what the documents and keys of engines come to in words.
+//! Tests `berth why`, which explains a service's state from the instance documents and keys that engines write.
 
 use berth_harness::{CommandOutput, Scratch, Store};
 use serde_json::{Value, json};
 
 use crate::berth;
 
-/// The documents of two instances, one of them ill, and what changed.
+/// Starts a store with a service of two instances, one unhealthy, and its change history.
 fn start(scratch: &Scratch) -> Store {
     let store = Store::start(&berth(), scratch);
     let instance = |name: &str, id: &str, state: &str, reason: &str, address: &str| {
@@ -52,7 +52,7 @@ fn start(scratch: &Scratch) -> Store {
     store
 }
 
-/// Runs berth on the store, where no engine is.
+/// Runs berth against the store, with no engine available.
 fn run(store: &Store, args: &[&str]) -> CommandOutput {
     let common = [
         "--endpoints",

@@ -1,5 +1,5 @@
-//! Docker's command line with buildx, and Compose, as Debian 13 has them: they build by BuildKit's API. Base images are imported
-//! or come from a registry of the test, so nothing is asked of Docker Hub.
+//! Tests builds over the BuildKit API with Debian 13's Docker CLI, buildx and Compose. Base images are
+//! imported or pulled from a test registry, so Docker Hub is never contacted.
 
 use std::fs;
 use std::path::Path;
@@ -234,7 +234,7 @@ services:
     command: cat /word
 ";
 
-/// Compose has both built at once, and newer versions send the folder once for both.
+/// Compose builds both services concurrently, and newer versions upload the shared context only once.
 #[test]
 fn two_services_share_a_build_context() {
     let fixture = if is_full_run() {
@@ -263,7 +263,7 @@ fn two_services_share_a_build_context() {
     fixture.finish();
 }
 
-/// Runs it with this file as its input.
+/// Runs the command with `file` as stdin.
 fn with_input(mut command: Command, file: &Path) -> CommandOutput {
     run(
         command.stdin(Stdio::from(fs::File::open(file).unwrap())),
@@ -374,7 +374,7 @@ fn build_uses_registry_credentials_for_base_image() {
     fixture.finish();
 }
 
-/// Docker Desktop leaves its name in the file when it goes.
+/// Uninstalling Docker Desktop leaves its `credsStore` entry in `config.json`.
 #[test]
 fn missing_credential_helper_is_tolerated() {
     let fixture = DockerFixture::new();
@@ -399,7 +399,7 @@ fn missing_credential_helper_is_tolerated() {
     built.ok();
     assert_contains_all(
         &built.stderr,
-        &["going on without a login", "docker-credential-desktop"],
+        &["continuing without a login", "docker-credential-desktop"],
     );
     fixture.docker(&["rmi", "-f", &name]).ok();
     let berth = |arguments: &[&str]| {
@@ -412,7 +412,7 @@ fn missing_credential_helper_is_tolerated() {
     for arguments in [&["pull", &name][..], &["build", &local], &["push", &name]] {
         let done = berth(arguments);
         done.ok();
-        let warned = done.stderr.matches("going on without a login").count();
+        let warned = done.stderr.matches("continuing without a login").count();
         assert_eq!(warned, 1, "{}", done.stderr);
     }
     berth(&[
@@ -449,7 +449,7 @@ target "app" {
 }
 "#;
 
-/// What one build makes is the context of another one: of buildx's bake, of Compose, and of `berth compose`.
+/// One build's image is another build's context, with `buildx bake`, Compose and `berth compose`.
 #[test]
 fn built_image_can_be_context_of_another_build() {
     let fixture = if is_full_run() {
@@ -474,7 +474,7 @@ fn built_image_can_be_context_of_another_build() {
     };
     let project = ["compose", "--project-directory", &dir];
     let (up, down) = (["up", "--build"], ["down", "-t", "0", "--rmi", "all"]);
-    // Compose of Debian 13 does not know contexts of services.
+    // Debian 13's Compose does not support `service:` contexts.
     if is_full_run() {
         assert_output(&fixture.docker(&[&project[..], &up].concat()));
         fixture.docker(&[&project[..], &down].concat()).ok();

@@ -1,4 +1,5 @@
-//! Go's clientv3 with its packages `concurrency`, `mirror` and `leasing`, on three members. The programs stand in `go/`.
+//! Runs Go's clientv3 and its `concurrency`, `mirror` and `leasing` packages against three members. The Go
+//! tests are in `go/`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,10 +14,10 @@ use crate::programs::{
     source_path,
 };
 
-/// The one that needs the caller's kills.
+/// The Go test that relies on this harness to kill members.
 const MEMBER_KILL_TEST: &str = "TestWhileMembersAreKilled";
 const KILL_COUNT: usize = 6;
-/// So often the mutex changes hands before each kill and before each restart.
+/// Number of mutex handoffs to wait for before each kill and each restart.
 const MUTEX_HANDOFFS: usize = 10;
 
 fn command(suite: &Path, members: &Members, name: &str) -> Command {
@@ -57,7 +58,7 @@ fn go_clientv3_recipes_work_and_survive_member_kills() {
         let mut bank = Process::start(&mut command(&suite, &members, MEMBER_KILL_TEST), &log);
         let mut wait_for_progress = || {
             let before = bank.output().matches("unlocked").count();
-            until("a mutex that changes hands", LONG_TIMEOUT, || {
+            until("mutex handoffs", LONG_TIMEOUT, || {
                 assert_eq!(bank.exit_status(), None);
                 (bank.output().matches("unlocked").count() >= before + MUTEX_HANDOFFS).then_some(())
             });
@@ -78,7 +79,7 @@ fn go_clientv3_recipes_work_and_survive_member_kills() {
         );
         let transfers = output.lines().find(|line| line.ends_with("transfers")).unwrap();
         println!(
-            "{KILL_COUNT} kills, {transfers}, {} turns of the mutex",
+            "{KILL_COUNT} kills, {transfers}, {} mutex handoffs",
             output.matches("unlocked").count()
         );
     });

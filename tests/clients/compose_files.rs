@@ -1,7 +1,7 @@
-//! Compose files as docker's own Compose reads them. The cases are those of `client/compose/tests/projects`, which say what Berth
-//! asks the engine for: it must ask for the same when it reads what Compose prints of each.
+//! Differential test of Compose file parsing. For each case in `client/compose/tests/projects`, Berth must
+//! make the same engine calls from the original files as from the output of `docker compose config`.
 //!
-//! Compose of Debian 13 reads them, with `BERTH_TEST_FULL=1` also that of Debian sid.
+//! Uses Debian 13's Compose, and with `BERTH_TEST_FULL=1` also Debian sid's.
 
 #[path = "../../client/compose/tests/projects/case.rs"]
 mod case;
@@ -15,15 +15,15 @@ use crate::debian13::{debian13_clients_dir, latest_clients_dir};
 use crate::programs::{SHORT_TIMEOUT, clean_command};
 use case::{Case, PROJECT_DIR};
 
-/// Cases that are read at once.
+/// Number of cases checked in parallel.
 const CONCURRENCY: usize = 4;
 
-/// The place of a file of a case below a folder of the test.
+/// Maps the path of a test case's file into the temporary directory `root`.
 fn under_root(root: &Path, path: &Path) -> PathBuf {
     root.join(path.strip_prefix("/").unwrap_or(path))
 }
 
-/// What Compose prints of a case, with the paths of the case in it.
+/// The output of `docker compose config` for a test case, with the temporary root stripped from paths.
 fn compose_config(programs: &Path, case: &Case) -> Result<String, String> {
     let scratch = Scratch::new();
     let root = scratch.path();
@@ -67,7 +67,7 @@ fn compose_config(programs: &Path, case: &Case) -> Result<String, String> {
     }
 }
 
-/// What is different, if anything is.
+/// Describes how Berth and Compose differ on a test case, or `None` if they agree.
 fn difference(programs: &Path, case: &Case) -> Option<String> {
     let ours = case.project().and_then(|project| case.calls(&project));
     let theirs = match (compose_config(programs, case), &ours) {
@@ -76,7 +76,7 @@ fn difference(programs: &Path, case: &Case) -> Option<String> {
         (Ok(text), _) => case.printed(text),
     };
     let theirs = theirs.project().and_then(|project| theirs.calls(&project));
-    // An error may name another line.
+    // Compare only the reason: line numbers in the errors may differ.
     let reason = |error: &String| error.rsplit(": ").next().unwrap_or_default().to_owned();
     match (&ours, &theirs) {
         (Ok(ours), Ok(theirs)) if ours == theirs => None,

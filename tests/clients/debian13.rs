@@ -1,4 +1,4 @@
-//! Docker's command line with buildx, and Compose, as Debian 13 has them, on an engine of the test.
+//! Test fixture that runs Debian 13's Docker CLI, buildx and Compose against a test engine.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -9,7 +9,7 @@ use berth_harness::{Berth, CommandOutput, Engine, Scratch, busybox_rootfs, need_
 
 use crate::programs::{LONG_TIMEOUT, clean_command, install_once, require_package, source_path};
 
-/// The same programs as they are today. Debian's next release changes from day to day.
+/// Installs the latest Docker clients from Debian sid, which changes daily.
 pub(crate) fn latest_clients_dir() -> PathBuf {
     require_package("/usr/bin/apt-get", "apt");
     install_once("docker-debian-sid", |dir| {
@@ -21,7 +21,7 @@ pub(crate) fn latest_clients_dir() -> PathBuf {
     })
 }
 
-/// The folder with the programs; they run on Debian 12, too.
+/// Installs Debian 13's Docker clients and returns their directory. They also run on Debian 12.
 pub(crate) fn debian13_clients_dir() -> PathBuf {
     require_package("/usr/bin/apt-get", "apt");
     install_once("docker-debian-13", |dir| {
@@ -33,7 +33,7 @@ pub(crate) fn debian13_clients_dir() -> PathBuf {
     })
 }
 
-/// An engine, the clients, and the image `base` of busybox.
+/// An engine, the Docker clients and a busybox image named `base`.
 pub(crate) struct DockerFixture {
     pub(crate) engine: Engine,
     pub(crate) scratch: Scratch,
@@ -45,12 +45,12 @@ impl DockerFixture {
         Self::with_flags(&[])
     }
 
-    /// The same with further flags of the engine.
+    /// Like `new`, with extra engine flags.
     pub(crate) fn with_flags(flags: &[&str]) -> Self {
         Self::with_clients(debian13_clients_dir(), flags)
     }
 
-    /// The same with the programs of today.
+    /// Like `new`, with the latest clients from Debian sid.
     pub(crate) fn with_latest_clients() -> Self {
         Self::with_clients(latest_clients_dir(), &[])
     }
@@ -88,7 +88,7 @@ impl DockerFixture {
         run(&mut self.command(arguments), LONG_TIMEOUT)
     }
 
-    /// A folder with files.
+    /// Creates a directory with the given files and returns its path.
     pub(crate) fn dir_with_files(&self, name: &str, files: &[(&str, &str)]) -> String {
         let dir = self.scratch.join(name);
         for (file, text) in files {

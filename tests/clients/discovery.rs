@@ -1,4 +1,4 @@
-//! Three real etcd members that find each other through the store, as a discovery service.
+//! Three real etcd members bootstrap a cluster with the store as their discovery service.
 
 use std::net::SocketAddr;
 
@@ -11,7 +11,7 @@ use crate::server::{Server, form_request};
 const MEMBERS: u16 = 3;
 const TOKEN: &str = "6c007a14875d53d9bf0ef5a6fc0257c8";
 
-/// A member that knows nothing but the discovery URL.
+/// Starts an etcd member that finds its peers only through the discovery URL.
 fn member(server: &Server, number: u16) -> (Process, SocketAddr) {
     let address = SocketAddr::from(([127, 0, 0, 1], 12_379 + number));
     let (client, peer) = (
@@ -59,10 +59,14 @@ fn three_etcd_members_find_each_other_through_the_store() {
         let mut first = member(&server, 0);
         until("the first member's entry", SHORT_TIMEOUT, || {
             let listed = server.request("GET", &registry, "").json();
-            assert!(first.0.exit_status().is_none(), "it ended: {}", first.0.output());
+            assert!(
+                first.0.exit_status().is_none(),
+                "etcd exited: {}",
+                first.0.output()
+            );
             (listed["node"]["nodes"].as_array()?.len() == 1).then_some(())
         });
-        // It waits for the others by a watch.
+        // The first member watches the discovery key for the others.
         until("the first member's watch", SHORT_TIMEOUT, || {
             (server.watch_count() > 0).then_some(())
         });
@@ -70,7 +74,11 @@ fn three_etcd_members_find_each_other_through_the_store() {
         members.extend((1..MEMBERS).map(|number| member(&server, number)));
         for (process, address) in &mut members {
             until("a member's health", LONG_TIMEOUT, || {
-                assert!(process.exit_status().is_none(), "it ended: {}", process.output());
+                assert!(
+                    process.exit_status().is_none(),
+                    "etcd exited: {}",
+                    process.output()
+                );
                 healthy(*address)
             });
         }
@@ -80,7 +88,7 @@ fn three_etcd_members_find_each_other_through_the_store() {
     });
 }
 
-/// Each member has its entry, and they stand in the order of their making.
+/// Asserts that each member has a discovery entry, in creation order.
 fn expect_entries(server: &Server, registry: &str) {
     let listed = server.request("GET", registry, "").json();
     let mut entries: Vec<(u64, String)> = listed["node"]["nodes"]
@@ -104,7 +112,7 @@ fn expect_entries(server: &Server, registry: &str) {
     assert!(values[0].starts_with("member0="), "{values:?}");
 }
 
-/// What is written to one member is read from each other one.
+/// Asserts that a write to one member is readable from all others.
 fn expect_one_cluster(members: &[(Process, SocketAddr)]) {
     let listed = form_request(members[0].1, "GET", "/v2/members", "")
         .unwrap()
@@ -120,7 +128,7 @@ fn expect_one_cluster(members: &[(Process, SocketAddr)]) {
     }
 }
 
-/// One more than the size finds the cluster full.
+/// A member beyond the configured size fails with "cluster is full".
 fn expect_extra_member_rejected(server: &Server) {
     let (mut process, _) = member(server, MEMBERS);
     let status = process.wait(LONG_TIMEOUT);

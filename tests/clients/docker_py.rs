@@ -1,4 +1,4 @@
-//! docker-py on an engine: Debian's version, and the newest one. The scripts stand in `python/`.
+//! Runs Debian's and the latest docker-py against an engine. The scripts are in `python/`.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -9,7 +9,7 @@ use crate::programs::{LONG_TIMEOUT, clean_command, install_once, require_package
 
 const PYTHON: &str = "/usr/bin/python3";
 const DEBIAN_DOCKER_PY: &str = "/usr/lib/python3/dist-packages/docker/client.py";
-/// The newest client and what it stands on, each at one version.
+/// Pinned versions of the latest docker-py and its dependencies.
 const PINS: &[&str] = &[
     "docker==7.1.0",
     "requests==2.32.3",
@@ -19,7 +19,7 @@ const PINS: &[&str] = &[
     "idna==3.10",
 ];
 
-/// The folder of the newest client.
+/// Installs the latest docker-py and returns its directory.
 pub(crate) fn latest_docker_py() -> PathBuf {
     require_package("/usr/bin/pip3", "python3-pip");
     install_once("docker-py-7.1.0", |dir| {

@@ -1,6 +1,6 @@
-//! etcd's own end-to-end tests of etcdctl 3 and of `/v3`, unchanged but for the version number, with Berth in the place of `etcd`.
+//! Runs etcd's own end-to-end tests for etcdctl v3 and `/v3` against Berth, unchanged except for the version number.
 //!
-//! All pass but those of `etcd-e2e/exceptions.txt`, and those fail. `CASE=REGEX` plays some only.
+//! Tests listed in `etcd-e2e/exceptions.txt` must fail and all others must pass. `CASE=REGEX` runs a subset.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -18,21 +18,21 @@ use crate::programs::{
 };
 use crate::server::{Server, is_reference};
 
-/// The tests of the v3 API among all.
+/// Regex that selects the v3 API tests.
 const V3_TEST_PATTERN: &str = "^Test(CtlV3|V3|Issue6361)";
-/// How many there are in etcd 3.4.23: fewer mean that the list was misread.
+/// Number of v3 tests in etcd 3.4.23. Fewer means the test list was parsed incorrectly.
 const EXPECTED_TEST_COUNT: usize = 200;
-/// They wait more than they work, but give up after 15 s.
+/// Number of parallel tests. They are mostly idle, but have 15 s internal timeouts.
 const CONCURRENCY: usize = 4;
-/// Some wait for ever when an answer does not come.
+/// Per-test timeout, because some tests hang when a response never arrives.
 const TEST_TIMEOUT: Duration = Duration::from_secs(90);
-/// A reason with these words counts for etcd itself as well.
+/// Marks an entry in `exceptions.txt` that also applies to real etcd.
 const FAILS_ON_ETCD_MARKER: &str = "Fails on etcd too";
 
-/// The one test that asks for the version of etcdctl; others ask for that of the server.
+/// The only test that checks etcdctl's version; the others check the server's.
 const ETCDCTL_VERSION_TEST: &str = "TestCtlV3Version";
 
-/// The tests, linked with the version that they are to expect.
+/// The Go test binaries, each linked with the version string it should expect.
 struct Suites {
     with_etcdctl_version: PathBuf,
     with_server_version: PathBuf,
@@ -52,7 +52,7 @@ impl Suites {
     }
 }
 
-/// The tests that fail on the server under test.
+/// The tests that are expected to fail on the server under test.
 fn exceptions() -> BTreeSet<String> {
     let text = fs::read_to_string(source_path("etcd-e2e/exceptions.txt")).unwrap();
     let applicable = text
@@ -63,7 +63,8 @@ fn exceptions() -> BTreeSet<String> {
     names.map(str::to_owned).collect()
 }
 
-/// Plays one test. Its ports are fixed, so it gets a network of its own; what it leaves running ends with its process namespace.
+/// Runs one test in its own network namespace, because its ports are fixed, and its own PID namespace, which
+/// cleans up leftover processes.
 fn run_test(suites: &Suites, name: &str) -> CommandOutput {
     let scratch = Scratch::new();
     let (programs, work_dir) = (scratch.join("bin"), scratch.join("tests/e2e"));
@@ -77,7 +78,7 @@ fn run_test(suites: &Suites, name: &str) -> CommandOutput {
     };
     symlink(etcd, programs.join("etcd")).unwrap();
     symlink("/usr/bin/etcdctl", programs.join("etcdctl")).unwrap();
-    // The tests look for their certificates two folders up.
+    // The tests expect their certificates two directories up.
     symlink(
         Path::new(ETCD_SOURCES).join("integration"),
         scratch.join("integration"),
@@ -107,7 +108,7 @@ fn has_passed(name: &str, finished: &CommandOutput) -> bool {
     finished.code == 0 && finished.stdout.contains(&format!("--- PASS: {name} "))
 }
 
-/// Runs all, several at a time, and returns those that failed. It prints the output of unexpected failures.
+/// Runs the tests in parallel and returns those that failed. Prints the output of unexpected failures.
 fn run_and_collect_failures<'a>(
     suites: &Suites,
     names: &[&'a str],

@@ -1,4 +1,4 @@
-//! Debian's etcdctl in its v2 form: every command that deals with keys, and the views of the cluster.
+//! Tests Debian's etcdctl in v2 mode: all key commands, `member list` and `cluster-health`.
 
 use std::path::Path;
 use std::process::Command;
@@ -11,7 +11,7 @@ use crate::network::in_own_network;
 use crate::programs::{SHORT_TIMEOUT, clean_command, require_package};
 use crate::server::Server;
 
-/// The exit code for an error that the server named.
+/// etcdctl's exit code for a server error.
 const EXIT_SERVER_ERROR: i32 = 4;
 
 /// etcdctl pointed at a server.
@@ -43,7 +43,7 @@ impl Etcdctl<'_> {
         serde_json::from_str(&text).unwrap_or_else(|error| panic!("{arguments:?}: {error}: {text}"))
     }
 
-    /// A command that the server must refuse with `error`, e.g. `100: Key not found (/k)`.
+    /// Asserts that the server rejects the command with `error`, e.g. `100: Key not found (/k)`.
     fn expect_error(&self, arguments: &[&str], error: &str) {
         let finished = self.run(arguments);
         assert_eq!(
@@ -57,7 +57,8 @@ impl Etcdctl<'_> {
         );
     }
 
-    /// A command that goes on until it is killed or sees its event; it has begun when its watch is open.
+    /// Starts a watch command and waits until its watch is established. It runs until killed or until its
+    /// event arrives.
     fn watch(&self, arguments: &[&str], output: &Path) -> Process {
         let before = self.0.watch_count();
         let watch = Process::start(&mut self.command(arguments), output);
@@ -194,7 +195,7 @@ fn etcdctl_sets_key_ttls() {
         ctl.ok(&["update", "/kept", "w", "--ttl", "300"]);
         let left = ctl.json(&["get", "/kept"])["node"]["ttl"].as_i64().unwrap();
         assert!((290..=300).contains(&left), "{left} s");
-        until("the end of the short-lived keys", Duration::from_secs(6), || {
+        until("short-lived keys to expire", Duration::from_secs(6), || {
             (ctl.ok(&["ls"]) == "/kept").then_some(())
         });
     });
@@ -214,7 +215,7 @@ fn etcdctl_watches_live_and_historical_events() {
             .as_u64()
             .unwrap();
         ctl.ok(&["rm", "/w"]);
-        // The option names the last index that the caller has seen.
+        // `--after-index` is the last index that the caller has already seen.
         let before = (index - 1).to_string();
         let past = ctl.json(&["watch", "/w", "--after-index", &before]);
         assert_eq!(

@@ -1,4 +1,5 @@
-//! etcdctl in its v3 form, 3.4 of this Debian and 3.5 of Debian 13: what its manual shows, on one member and on three.
+//! Tests the documented v3 commands of etcdctl 3.4 (the host's Debian) and 3.5 (Debian 13) against one and
+//! three members.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -20,7 +21,7 @@ pub(crate) struct Etcdctl {
     dir: PathBuf,
 }
 
-/// Where etcdctl 3.5 is.
+/// Path of etcdctl 3.5.
 pub(crate) fn etcdctl_3_5() -> PathBuf {
     require_package("/usr/bin/apt-get", "apt");
     let dir = install_once("etcdctl-debian-13", |dir| {
@@ -31,7 +32,7 @@ pub(crate) fn etcdctl_3_5() -> PathBuf {
     dir.join("usr/bin/etcdctl")
 }
 
-/// Where etcdctl 3.4 is.
+/// Path of etcdctl 3.4.
 pub(crate) fn etcdctl_3_4() -> PathBuf {
     require_package("/usr/bin/etcdctl", "etcd-client");
     "/usr/bin/etcdctl".into()
@@ -46,7 +47,7 @@ impl Etcdctl {
         }
     }
 
-    /// The words of `line` are divided by blanks.
+    /// Builds a command by splitting `line` on spaces.
     pub(crate) fn command(&self, line: &str) -> Command {
         let mut command = clean_command(&self.program, &self.dir);
         command
@@ -72,12 +73,12 @@ impl Etcdctl {
         serde_json::from_str(&text).unwrap_or_else(|error| panic!("{line}: {error}: {text}"))
     }
 
-    /// A command that goes on, with its output in the file `name`.
+    /// Starts a long-running command with its output in the file `name`.
     pub(crate) fn start(&self, name: &str, line: &str) -> Process {
         Process::start(&mut self.command(line), &self.dir.join(name))
     }
 
-    /// The id of a new lease.
+    /// Grants a lease and returns its ID.
     fn grant(&self, seconds: u32) -> String {
         let output = self.ok(&format!("lease grant {seconds}"));
         assert!(
@@ -87,7 +88,7 @@ impl Etcdctl {
         output.split(' ').nth(1).unwrap().to_owned()
     }
 
-    /// `txn` with compares, what to do if they hold, and what if not.
+    /// Runs `txn` with the given compares, success operations and failure operations.
     fn txn(&self, parts: [&str; 3]) -> String {
         let input = self.dir.join("txn");
         fs::write(&input, parts.map(|part| format!("{part}\n\n")).concat()).unwrap();
@@ -99,14 +100,14 @@ impl Etcdctl {
     }
 }
 
-/// Waits until a process has printed `words`.
+/// Waits until the process has printed `expected`.
 pub(crate) fn wait_for(process: &Process, expected: &str) {
     until(&format!("{expected:?} in the output"), SHORT_TIMEOUT, || {
         process.output().contains(expected).then_some(())
     });
 }
 
-/// Plays `test` with both versions side by side, each on a fresh member.
+/// Runs `test` with both etcdctl versions in parallel, each against a fresh member.
 fn with_each_version(test: impl Fn(&Etcdctl) + Sync) {
     let test = &test;
     std::thread::scope(|scope| {
@@ -190,7 +191,7 @@ fn etcdctl_3_leases_locks_and_elections() {
             let mut first = etcdctl.start(&format!("{kind}-1"), line);
             wait_for(&first, "door/");
             let mut second = etcdctl.start(&format!("{kind}-2"), line);
-            until("two who want it", SHORT_TIMEOUT, || {
+            until("two contenders", SHORT_TIMEOUT, || {
                 (etcdctl.json("get door/ --prefix")["count"] == 2).then_some(())
             });
             assert_eq!(second.output(), "");
@@ -200,7 +201,7 @@ fn etcdctl_3_leases_locks_and_elections() {
         }
         assert_eq!(etcdctl.ok("lock door echo inside"), "inside");
 
-        until("the end of a lease", SHORT_TIMEOUT, || {
+        until("lease expiry", SHORT_TIMEOUT, || {
             etcdctl.ok("get short").is_empty().then_some(())
         });
         let output = etcdctl.ok(&format!("lease timetolive {short}"));
@@ -223,7 +224,7 @@ fn etcdctl_3_manages_user_permissions() {
         ] {
             etcdctl.ok(line);
         }
-        // It makes the role `root` and grants it when it hears that this is missing.
+        // etcdctl creates and grants the `root` role when the server reports it missing.
         assert_eq!(etcdctl.ok("auth enable"), "Authentication Enabled");
         etcdctl.run("get /app/a").assert_fails("user name is empty");
         etcdctl
@@ -250,7 +251,7 @@ fn etcdctl_3_manages_user_permissions() {
     });
 }
 
-/// The id of each member, and that of its leader.
+/// Each member's ID and the leader ID it reports.
 fn statuses(etcdctl: &Etcdctl) -> Vec<(u64, u64)> {
     let output = etcdctl.json("endpoint status");
     let ids = |status: &Value| {
@@ -272,7 +273,7 @@ fn etcdctl_3_administers_three_members_and_survives_leader_failure() {
             let etcdctl = Etcdctl::new(program, &members.urls(), members.dir());
             let listed = etcdctl.ok("member list");
             assert_eq!(listed.matches(", started, m").count(), 3, "{listed}");
-            // A member that has just started learns the URLs of the others when it meets them.
+            // A newly started member learns the other members' URLs only once it connects to them.
             until("three healthy endpoints", SHORT_TIMEOUT, || {
                 let health = etcdctl.json("endpoint health --cluster");
                 let all = health.as_array().unwrap().iter();
@@ -284,7 +285,7 @@ fn etcdctl_3_administers_three_members_and_survives_leader_failure() {
             let next = (members.leader() + 1) % 3;
             let id = statuses(&etcdctl)[next].0;
             etcdctl.ok(&format!("move-leader {id:x}"));
-            until("a leader that all know", SHORT_TIMEOUT, || {
+            until("all members to report the new leader", SHORT_TIMEOUT, || {
                 statuses(&etcdctl)
                     .iter()
                     .all(|(_, leader)| *leader == id)

@@ -1,4 +1,4 @@
-//! The loads that etcdctl brings along, on Berth and on etcd at the same time, so that both meet the same machine.
+//! Runs etcdctl's built-in load tests against Berth and etcd concurrently, so that both see the same machine load.
 
 use std::time::Duration;
 
@@ -12,11 +12,11 @@ use crate::server::Server;
 /// `check perf` writes for a minute.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(240);
 
-/// The lines in which a check gives its verdicts.
+/// Runs an `etcdctl check` command and returns its PASS and FAIL lines.
 fn verdicts(etcdctl: &Etcdctl, line: &str) -> String {
     let finished = run(&mut etcdctl.command(line), CHECK_TIMEOUT);
     let output = finished.stdout + &finished.stderr;
-    // A progress bar may stand in front of one.
+    // A progress bar may precede the result on the same line.
     let verdicts = output
         .lines()
         .filter_map(|line| line.get(line.find("FAIL").or(line.find("PASS"))?..));
@@ -49,7 +49,8 @@ fn etcdctl_3_perf_and_datascale_checks_compare_with_etcd() {
                 (verdicts(&ours, line), etcd_thread.join().unwrap())
             });
             println!("{line}\n  berth: {berth_result}\n  etcd:  {etcd_result}");
-            // The slowest request tells of the machine, so it is only printed. A machine too busy for etcd proves no pace either.
+            // Maximum latency depends on the machine, so it is only printed. Throughput is not asserted if
+            // the machine is too busy for etcd to pass.
             assert!(
                 berth_result.contains("PASS") && !berth_result.contains("errors"),
                 "{berth_result}"

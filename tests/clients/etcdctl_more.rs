@@ -1,5 +1,5 @@
-//! The rest of Debian's etcdctl in its v2 form: its options for every command, users and roles, what goes on for ever, and
-//! the members by the records of a domain.
+//! More tests of Debian's etcdctl in v2 mode: global options, users and roles, long-running commands and DNS
+//! SRV discovery.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -11,13 +11,13 @@ use crate::network::in_own_network;
 use crate::programs::{SHORT_TIMEOUT, clean_command, require_package};
 use crate::server::{PORT, Server};
 
-/// A port at which nobody looks by himself.
+/// A port that no client tries by default.
 const NON_DEFAULT_PORT: u16 = 12_379;
 
-/// The programs with etcdctl's words: Debian's, and berth under that name.
+/// The two etcdctl implementations: Debian's, and berth invoked as `etcdctl`.
 const PROGRAMS: [&str; 2] = ["/usr/bin/etcdctl", "etcdctl"];
 
-/// One of them, with a server.
+/// An etcdctl implementation and the server it talks to.
 struct Ctl<'a> {
     server: &'a Server,
     program: &'a str,
@@ -41,7 +41,7 @@ impl Ctl<'_> {
         finished.stdout.trim_end_matches('\n').to_owned()
     }
 
-    /// The same with something to read.
+    /// Like `run`, with `input` on stdin.
     fn run_with_input(&self, args: &[&str], input: &str) -> CommandOutput {
         let file = self.server.dir().join("input");
         std::fs::write(&file, input).unwrap();
@@ -50,7 +50,7 @@ impl Ctl<'_> {
     }
 }
 
-/// Runs a test with each of the two programs, on a server of its own.
+/// Runs a test with each etcdctl implementation, each against its own server.
 fn with_both(test: impl Fn(&Ctl<'_>) + Send + Sync) {
     with_both_at(PORT, test);
 }
@@ -99,7 +99,7 @@ fn read_and_connection_options() {
             debug.code == 0 && output.contains("/v2/keys/d/a?quorum=false"),
             "{output}"
         );
-        // A value that is not typed is read.
+        // Without a value argument, `set` reads the value from stdin.
         assert_eq!(ctl.run_with_input(&["set", "/read"], "from a file").code, 0);
         assert_eq!(ctl.ok(&["get", "/read"]), "from a file");
         let gone = ctl.run(&["--endpoints", "http://127.0.0.1:1", "get", "/d/a"]);
@@ -169,13 +169,13 @@ fn long_running_commands_keep_running() {
         let mut exec = started(&["exec-watch", "-r", "/w", "--", "sh", "-c", line], &file);
         let health = ctl.server.dir().join("health");
         let mut forever = started(&["cluster-health", "--forever"], &health);
-        until("events of the past, and both watches", SHORT_TIMEOUT, || {
+        until("historical events and both watches", SHORT_TIMEOUT, || {
             let past = watch.output() == "[set] /w/a\n1\n[set] /w/b\n2\n";
             (past && ctl.server.watch_count() == 2).then_some(())
         });
         ctl.ok(&["rm", "/w/a"]);
         ctl.ok(&["mk", "/w/c", "3"]);
-        until("events of now", SHORT_TIMEOUT, || {
+        until("live events", SHORT_TIMEOUT, || {
             let seen = (watch.output(), exec.output());
             let both = seen
                 .0
@@ -193,7 +193,7 @@ fn long_running_commands_keep_running() {
     });
 }
 
-/// `etcdctl` where the system asks the test's DNS server for names.
+/// Runs `etcdctl` with `/etc/resolv.conf` pointing at the test's DNS server.
 fn with_resolver(ctl: &Ctl<'_>, args: &[&str]) -> CommandOutput {
     let dir = ctl.server.dir();
     std::fs::write(
@@ -240,7 +240,7 @@ fn discovers_members_via_dns_srv() {
             "{found:?}"
         );
         assert!(dns.query_count() > 0);
-        // Records whose members speak no TLS count only where that is said to be wanted.
+        // Discovered non-TLS endpoints are used only with `--insecure-discovery`.
         let refused = with_resolver(ctl, &["-D", "example.test", "get", "/k"]);
         let expected = "ignoring discovered insecure endpoint \"http://localhost";
         assert!(

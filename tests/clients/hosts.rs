@@ -1,4 +1,4 @@
-//! Clients at the socket of a cluster: each works there as on one host, whichever host it asks.
+//! Docker clients work through any host's cluster socket as they do against a single host.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -37,7 +37,7 @@ fn socket(hosts: &Hosts, at: u8) -> String {
     format!("unix://{}", hosts.path(at, "cluster.sock").display())
 }
 
-/// A folder with a compose file.
+/// A directory with a Compose file.
 struct Project(Scratch);
 
 impl Project {
@@ -62,7 +62,7 @@ impl Project {
         fs::write(self.0.join("project/compose.yaml"), file).unwrap();
     }
 
-    /// Runs docker-compose (0), Compose (1) or `berth compose` (2) at the cluster's socket of a host.
+    /// Runs docker-compose (0), Compose (1) or `berth compose` (2) against a host's cluster socket.
     fn compose(&self, hosts: &Hosts, client: usize, at: u8, args: &[&str]) -> String {
         let scratch = &self.0;
         let mut command: Command = match client {
@@ -97,11 +97,11 @@ fn latest_docker_py_works_through_cluster_socket() {
     run(&mut python, LONG_TIMEOUT).ok();
 }
 
-/// One host is asked to start a project, and the other one for everything else.
+/// Starts the project through one host and runs all other commands through the other.
 #[test]
 fn projects_are_the_same_from_every_host_with_each_client() {
     let hosts = cluster(2);
-    // The image is on one of them, as after a build.
+    // Leave the image on only one host, as after a build.
     hosts.docker(0)[0].ok(&["rmi", "app"]);
     let project = Project::new(PROJECT);
     let compose = |client: usize, at: u8, args: &[&str]| project.compose(&hosts, client, at, args);
@@ -115,7 +115,7 @@ fn projects_are_the_same_from_every_host_with_each_client() {
             2,
             "client {client}"
         );
-        // What is the same already stays.
+        // A second `up` does not recreate unchanged containers.
         let before = hosts.docker(1)[0].ok(&["ps", "-q"]);
         compose(client, 0, &["up", "-d"]);
         assert_eq!(hosts.docker(1)[0].ok(&["ps", "-q"]), before, "client {client}");
@@ -133,7 +133,7 @@ fn projects_are_the_same_from_every_host_with_each_client() {
     }
 }
 
-/// Ten services in two networks, with a volume and a published port, that want to be on `host1`.
+/// A Compose file with ten services constrained to `host1`, two networks, a volume and a published port.
 fn placed_project(version: u8) -> String {
     let mut file = "networks: {front: {}, back: {}}\nvolumes: {data: {}}\nservices:\n".to_owned();
     for number in 0..10 {
@@ -158,7 +158,7 @@ fn projects_and_docker_py_are_placed_by_their_constraints() {
     let (entry_host, target_host) = (&hosts.docker(0)[0], &hosts.docker(1)[0]);
     for client in 0..3 {
         let compose = |args: &[&str]| project.compose(&hosts, client, 0, args);
-        // The second time the successor of s0 wants the port that s0 has.
+        // On the second `up`, the replacement for s0 needs the port that the old s0 still holds.
         for version in [1, 2] {
             project.write(&placed_project(version));
             compose(&["up", "-d"]);

@@ -1,4 +1,4 @@
-//! Kubernetes' apiserver 1.20 keeps its objects in three members: it serves kubectl, and loses nothing while they are killed.
+//! Runs kube-apiserver 1.20 on three members: it serves kubectl and loses no data while members are killed.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -18,16 +18,16 @@ use crate::programs::{
     GO, LONG_TIMEOUT, clean_command, install_once_within, require_package, runs_in_full_mode, source_path,
 };
 
-/// Longest time to build the apiserver, on a busy machine.
+/// Timeout for building the apiserver, allowing for a busy machine.
 const BUILD_TIMEOUT: Duration = Duration::from_secs(60 * 60);
-/// Longest time until it is ready: it writes some hundred objects first.
+/// Timeout for apiserver readiness. It writes several hundred objects at startup.
 const START_TIMEOUT: Duration = Duration::from_secs(240);
-/// Where `kubectl proxy` takes plain HTTP.
+/// Plain HTTP address of `kubectl proxy`.
 const PROXY_ADDRESS: ([u8; 4], u16) = ([127, 0, 0, 1], 8001);
 const CONFIGMAPS_PATH: &str = "/api/v1/namespaces/shop/configmaps";
-/// Kills of one member: the leader and a follower in turn.
+/// Number of member kills, alternating between the leader and a follower.
 const KILL_COUNT: usize = 10;
-/// So many objects are made before each kill and before each restart.
+/// Number of objects created before each kill and each restart.
 const OBJECTS_PER_PHASE: usize = 40;
 const WRITERS: usize = 3;
 
@@ -45,7 +45,7 @@ const APISERVER_FLAGS: &[&str] = &[
     "--event-ttl=10s",
 ];
 
-/// The programs, and the folder in which they run.
+/// The Kubernetes binaries and their working directory.
 struct Kubernetes {
     programs: PathBuf,
     dir: PathBuf,
@@ -102,14 +102,14 @@ impl Kubernetes {
         run(&mut self.kubectl(line), LONG_TIMEOUT)
     }
 
-    /// The output of a command that must succeed; the test shows both.
+    /// Runs a kubectl command that must succeed, prints it with its output, and returns the output.
     fn run_and_print(&self, line: &str) -> String {
         let output = self.run(line).ok().to_owned();
         println!("$ kubectl {line}\n{output}");
         output
     }
 
-    /// Name, version and data of every config map, read in pages.
+    /// Name, resource version and data of every ConfigMap, read with pagination.
     fn config_maps(&self) -> Vec<String> {
         let columns = "custom-columns=N:.metadata.name,V:.metadata.resourceVersion,D:.data.value";
         let listed = self.run(&format!(
@@ -120,7 +120,7 @@ impl Kubernetes {
     }
 }
 
-/// One request through the proxy.
+/// Sends a request through `kubectl proxy`.
 fn api_request(method: &str, target: &str, body: &Value) -> Option<Response> {
     let body = if body.is_null() {
         String::new()
@@ -139,7 +139,7 @@ fn api_request(method: &str, target: &str, body: &Value) -> Option<Response> {
     .ok()
 }
 
-/// What an operator does on the first day. No controller runs, so objects stay as they were written.
+/// Runs basic kubectl commands. No controllers run, so objects stay as written.
 fn use_kubectl(kubernetes: &Kubernetes) {
     fs::copy(source_path("kubernetes.yaml"), kubernetes.dir.join("shop.yaml")).unwrap();
     assert_eq!(
@@ -174,19 +174,19 @@ fn use_kubectl(kubernetes: &Kubernetes) {
     kubernetes.run("get service web").assert_fails("not found");
 }
 
-/// What the writers and the watch were told.
+/// The acknowledged writes and received watch events.
 #[derive(Default)]
 struct Workload {
     stop: AtomicBool,
     created: Mutex<BTreeSet<String>>,
-    /// Steps of the counter that were acknowledged, and those whose fate is unknown.
+    /// Number of acknowledged counter increments; `unknown` counts those with an unknown outcome.
     increments: AtomicU64,
     unknown: AtomicU64,
-    /// The version up to which the watch has come, and the values that it has told of.
+    /// The watch's last resource version and the values it has delivered.
     watched: Mutex<(String, Vec<String>)>,
 }
 
-/// Ends the writers also when the test panics.
+/// Stops the writers on drop, even if the test panics.
 struct StopGuard<'a>(&'a Workload);
 
 impl Drop for StopGuard<'_> {
@@ -196,7 +196,7 @@ impl Drop for StopGuard<'_> {
 }
 
 impl Workload {
-    /// Makes objects, and steps a counter that all writers share.
+    /// Creates objects and increments a counter shared by all writers.
     fn write(&self, writer: usize) {
         for number in (0..).take_while(|_| !self.stop.load(Relaxed)) {
             let name = format!("w{writer}-{number}");
@@ -220,7 +220,8 @@ impl Workload {
         }
     }
 
-    /// Watches for a second. An apiserver whose own watch of the members broke has forgotten the past, and sends an error.
+    /// Watches for one second. If the apiserver's own watch on the store broke, it has lost its history and
+    /// sends an error event.
     fn poll_watch(&self) {
         let mut watched = self.watched.lock().unwrap();
         let target = format!(
@@ -271,7 +272,7 @@ fn write_and_kill(members: &mut Members, since: &str) -> Workload {
     workload
 }
 
-/// All that was acknowledged is there, and the watch has told of every version of every object, once and in order.
+/// Asserts that every acknowledged write exists and that the watch delivered every object version once, in order.
 fn assert_nothing_lost(workload: &Workload, maps: &[String]) {
     let rows: Vec<Vec<&str>> = maps.iter().map(|line| line.split(' ').collect()).collect();
     let row = |name: &str| rows.iter().find(|row| row[0] == name);
@@ -282,7 +283,8 @@ fn assert_nothing_lost(workload: &Workload, maps: &[String]) {
     let counter: u64 = row("counter").unwrap()[2].parse().unwrap();
     let (increments, unknown) = (workload.increments.load(Relaxed), workload.unknown.load(Relaxed));
     println!(
-        "{KILL_COUNT} kills: {} objects acknowledged, {} there; {increments} steps acknowledged, {unknown} unknown, counter at {counter}",
+        "{KILL_COUNT} kills: {} objects acknowledged, {} there; {increments} increments acknowledged, \
+         {unknown} unknown, counter at {counter}",
         created.len(),
         rows.len() - 1
     );
@@ -307,10 +309,10 @@ fn assert_nothing_lost(workload: &Workload, maps: &[String]) {
     expected.sort_unstable();
     assert_eq!(names, expected);
     assert_eq!(values, counted);
-    println!("the watch told all {events} versions, each once");
+    println!("the watch delivered all {events} versions, each once");
 }
 
-/// The folder with kube-apiserver and kubectl, built from Debian's sources.
+/// The directory with kube-apiserver and kubectl, built from Debian's sources.
 pub(crate) fn binaries_dir() -> PathBuf {
     install_once_within("kubernetes-debian-12", BUILD_TIMEOUT, |dir| {
         let mut script = Command::new(source_path("kubernetes.sh"));
@@ -347,7 +349,7 @@ fn kubernetes_serves_kubectl_and_loses_nothing_while_members_are_killed() {
             let old = format!("{CONFIGMAPS_PATH}?resourceVersion={first}&resourceVersionMatch=Exact&limit=1");
             (api_request("GET", &old, &Value::Null)?.status == 410).then_some(())
         });
-        until("the end of the event's lease", LONG_TIMEOUT, || {
+        until("the event's lease to expire", LONG_TIMEOUT, || {
             kubernetes
                 .run("get event opened")
                 .stderr
@@ -355,7 +357,7 @@ fn kubernetes_serves_kubectl_and_loses_nothing_while_members_are_killed() {
                 .then_some(())
         });
 
-        // No cache can stand in for the members after this.
+        // Kill the apiserver too, so that its cache cannot hide data loss.
         server.kill();
         (0..3).for_each(|at| members.kill(at));
         members.restart(&[0, 1, 2]);

@@ -1,4 +1,5 @@
-//! libkv's own suite for etcd, through the official Go client: what Swarm, Docker's networks and Traefik stand on.
+//! Runs libkv's own etcd test suite, which uses the official Go client. Swarm, Docker networking and Traefik
+//! depend on libkv.
 
 use std::path::{Path, PathBuf};
 
@@ -9,10 +10,10 @@ use crate::programs::{LONG_TIMEOUT, build_go_tests, clean_command, require_packa
 use crate::server::Server;
 
 const SUITE: &str = "/usr/share/gocode/src/github.com/docker/libkv/store/etcd/etcd_test.go";
-/// The port that the suite has written into it.
+/// The port hard-coded in libkv's tests.
 const SUITE_PORT: u16 = 4001;
 
-/// The compiled suite.
+/// Builds libkv's test binary and returns its path.
 pub(crate) fn suite() -> PathBuf {
     build_go_tests("libkv", Path::new(SUITE).parent().unwrap(), &[])
 }

@@ -1,12 +1,12 @@
-//! The store as seen by clients that nobody here wrote: etcdctl, python-etcd, node-etcd, the etcd crate of Rust,
-//! libkv's own suite, etcd members that find each other through it, and Patroni with PostgreSQL. On the v3 API:
-//! etcdctl, python-etcd3, Go's clientv3, Patroni, Kubernetes' apiserver and etcd's own end-to-end tests.
+//! Compatibility tests with third-party clients. v2 API: etcdctl, python-etcd, node-etcd, Rust's etcd crate,
+//! libkv's test suite, etcd discovery, and Patroni with PostgreSQL. v3 API: etcdctl, python-etcd3, Go's
+//! clientv3, Patroni, kube-apiserver and etcd's end-to-end tests.
 //!
-//! The server under test is `berth store`; with `REFERENCE` set in the environment it is Debian's etcd 3.4, which
-//! must pass every case too. Every test has a network of its own with nothing but loopback in it, so the clients'
-//! fixed ports never clash and nothing can leave the machine.
-#![allow(clippy::print_stdout, reason = "a test says what it saw")]
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on says so by a panic")]
+//! The server under test is `berth store`. With `REFERENCE` set it is Debian's etcd 3.4, which must also
+//! pass. Each test runs in its own loopback-only network namespace, so fixed ports never clash and no traffic
+//! leaves the machine.
+#![allow(clippy::print_stdout, reason = "tests print their observations")]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod buildx;
 mod clientv3;

@@ -1,4 +1,4 @@
-//! Three members that the clients talk to, whichever program they are.
+//! A three-member test cluster of either Berth or etcd.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -10,10 +10,10 @@ use crate::server::{form_request, is_reference};
 
 const CLUSTER_SIZE: usize = 3;
 
-/// A fresh cluster on the test's own loopback.
+/// A fresh cluster in the test's network namespace.
 #[derive(Debug)]
 pub(crate) struct Members {
-    // Declared before the folder, so the processes end before their files go.
+    // Declared before `scratch`, so the processes stop before their files are deleted.
     program: Program,
     scratch: Scratch,
 }
@@ -25,7 +25,7 @@ enum Program {
 }
 
 impl Members {
-    /// Starts them and waits until each of them serves.
+    /// Starts the members and waits until all are healthy.
     pub(crate) fn start() -> Self {
         let scratch = Scratch::new();
         let program = if is_reference() {
@@ -51,18 +51,18 @@ impl Members {
         }
     }
 
-    /// The client URL of one.
+    /// The client URL of one member.
     pub(crate) fn url(&self, at: usize) -> String {
         format!("http://{}", self.address(at))
     }
 
-    /// The client URLs of all, with commas between.
+    /// The comma-separated client URLs of all members.
     pub(crate) fn urls(&self) -> String {
         let urls: Vec<String> = (0..CLUSTER_SIZE).map(|at| self.url(at)).collect();
         urls.join(",")
     }
 
-    /// A folder for the files of the test.
+    /// The test's temporary directory.
     pub(crate) fn dir(&self) -> &Path {
         self.scratch.path()
     }
@@ -75,7 +75,7 @@ impl Members {
         }
     }
 
-    /// SIGKILL.
+    /// Kills a member with SIGKILL.
     pub(crate) fn kill(&mut self, at: usize) {
         match &mut self.program {
             Program::Berth(cluster) => cluster.kill(at),
@@ -83,7 +83,7 @@ impl Members {
         }
     }
 
-    /// Starts those that were killed and waits until they serve.
+    /// Restarts the killed members and waits until they are healthy.
     pub(crate) fn restart(&mut self, killed: &[usize]) {
         for at in killed {
             match &mut self.program {

@@ -1,4 +1,4 @@
-//! A network of a test's own: its loopback is all there is, so ports are free and nothing leaves the machine.
+//! A loopback-only network namespace per test, so all ports are free and no traffic leaves the machine.
 
 use std::panic::resume_unwind;
 use std::process::Command;
@@ -7,19 +7,19 @@ use std::time::Duration;
 use berth_harness::{need_root, run};
 use nix::sched::{CloneFlags, unshare};
 
-/// Longest time to bring the loopback up.
+/// Timeout for bringing up the loopback interface.
 const LINK_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs `test` in a thread that lives in a fresh network namespace, and so do the processes that it starts.
+/// Runs `test` on a new thread in a fresh network namespace, which child processes inherit.
 ///
-/// The namespace goes when the thread and the last of those processes have ended. The thread matters: the caller's
-/// may be the one that runs every test.
+/// The namespace is destroyed when the thread and its child processes have exited. A new thread is needed
+/// because the caller's thread may also run other tests.
 pub(crate) fn in_own_network(test: impl FnOnce() + Send) {
     need_root();
     let result = std::thread::scope(|scope| {
         let inside = || {
             unshare(CloneFlags::CLONE_NEWNET)
-                .unwrap_or_else(|error| panic!("no network namespace could be made: {error}"));
+                .unwrap_or_else(|error| panic!("cannot create a network namespace: {error}"));
             run(
                 Command::new("/sbin/ip").args(["link", "set", "lo", "up"]),
                 LINK_UP_TIMEOUT,

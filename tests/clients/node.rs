@@ -1,4 +1,4 @@
-//! node-etcd: keys, conditions, and its watcher that resumes by itself. The scripts stand in `node/`.
+//! Tests node-etcd: keys, conditional writes and its auto-resuming watcher. The scripts are in `node/`.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -11,10 +11,10 @@ use crate::server::{PORT, Server};
 
 const NODE: &str = "/usr/bin/node";
 const NPM: &str = "/usr/bin/npm";
-/// The client, at one version.
+/// The pinned npm package.
 const PINNED_PACKAGE: &str = "node-etcd@7.0.0";
 
-/// The folder with node-etcd.
+/// Installs node-etcd and returns its directory.
 pub(crate) fn library() -> PathBuf {
     install_once("node-etcd-7.0.0", |dir| {
         let mut npm = Command::new(NPM);

@@ -1,5 +1,5 @@
-//! Patroni keeps a PostgreSQL pair alive with the store as its one truth: the leader's lock is a key with a time to
-//! live, and when the leader's whole node dies the replica takes over after that time.
+//! Tests Patroni failover of a PostgreSQL pair with the store as its DCS. The leader lock is a key with a
+//! TTL; when the leader's node dies, the replica takes over once the key expires.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -13,22 +13,22 @@ use crate::network::in_own_network;
 use crate::programs::{SHORT_TIMEOUT, clean_command, require_package};
 use crate::server::{Server, form_request};
 
-/// Seconds that the leader's key lives without a renewal.
+/// TTL of the leader key, in seconds.
 pub(crate) const TTL: u64 = 15;
-/// Seconds between two looks of a node at the store.
+/// Patroni's `loop_wait`: seconds between polls of the store.
 pub(crate) const LOOP_WAIT_SECS: u64 = 2;
-/// Seconds that a node repeats a failed request to the store.
+/// Patroni's `retry_timeout`: seconds for which a failed store request is retried.
 const RETRY_TIMEOUT_SECS: u64 = 3;
-/// Longest time for initdb, a first start and a copy of the data on a busy machine.
+/// Timeout for initdb, the first start and the base backup, allowing for a busy machine.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(60);
-/// After the key has ended: one loop of the replica, and slack for a busy machine.
+/// Time allowed for failover after the leader key expires: one `loop_wait` plus a margin for a busy machine.
 pub(crate) const FAILOVER_MARGIN: Duration = Duration::from_secs(LOOP_WAIT_SECS + 5);
-/// What the first process of a node does. The node has namespaces of its own: when this shell is killed, the kernel
-/// kills the rest with it, as a power cut would, and the shared memory that a killed PostgreSQL leaves goes too.
+/// The script for a node's PID 1. Each node has its own namespaces, so killing this shell kills all its
+/// processes, like a power cut, and frees PostgreSQL's shared memory.
 const NODE_INIT_SCRIPT: &str =
     "mount -t tmpfs none /dev/shm && runuser -u nobody -- /usr/bin/patroni \"$0\"; exit $?";
 
-/// The folder of PostgreSQL's programs, whatever its version.
+/// The `bin` directory of the installed PostgreSQL, of any version.
 pub(crate) fn postgresql() -> PathBuf {
     require_package("/usr/bin/patroni", "patroni");
     let mut versions: Vec<PathBuf> = fs::read_dir("/usr/lib/postgresql")
@@ -44,7 +44,7 @@ pub(crate) fn postgresql() -> PathBuf {
     )
 }
 
-/// A Patroni with its PostgreSQL, in a process namespace of its own.
+/// A Patroni instance and its PostgreSQL, in their own PID namespace.
 pub(crate) struct Node {
     name: String,
     rest_port: u16,
@@ -93,7 +93,7 @@ impl Node {
         self.process = launch(&self.config, &dir, &self.log);
     }
 
-    /// What the node says about itself.
+    /// The node's status from Patroni's REST API.
     fn status(&self) -> Option<Value> {
         let address = ([127, 0, 0, 1], self.rest_port).into();
         let response = form_request(address, "GET", "/patroni", "").ok()?;
@@ -105,7 +105,7 @@ impl Node {
             .is_some_and(|status| status["state"] == "running" && status["role"] == role)
     }
 
-    /// The answer of the node's database.
+    /// Runs an SQL statement on the node's database.
     fn query(&self, programs: &Path, statement: &str) -> Result<String, String> {
         let mut psql = clean_command(programs.join("psql"), Path::new("/"));
         psql.env("PGCONNECT_TIMEOUT", "5")
@@ -180,20 +180,20 @@ postgresql:
     )
 }
 
-/// The leader's key.
+/// Reads Patroni's leader key.
 fn leader(server: &Server) -> Option<Value> {
     let response = server.request("GET", "/v2/keys/service/demo/leader", "");
     (response.status == 200).then(|| response.json()["node"].clone())
 }
 
-/// Waits until the node plays its part; its log is the message when it does not.
+/// Waits until the node has the given role. Panics with the node's log on failure.
 fn wait_for_role(node: &mut Node, role: &str, limit: Duration) {
     let (deadline, log) = (Instant::now() + limit, node.log.clone());
     until(&format!("{} as {role}", node.name), limit + SHORT_TIMEOUT, || {
         let read_log = || fs::read_to_string(&log).unwrap_or_default();
         assert!(
             node.process.exit_status().is_none(),
-            "{} ended:\n{}",
+            "{} exited:\n{}",
             node.name,
             read_log()
         );
@@ -207,7 +207,8 @@ fn wait_for_role(node: &mut Node, role: &str, limit: Duration) {
     });
 }
 
-/// A leader and its replica, which has the leader's row. `api` names the section of the configuration: `etcd` or `etcd3`.
+/// Starts a leader and a replica and waits until a row has replicated. `api` is the Patroni config section:
+/// `etcd` or `etcd3`.
 pub(crate) fn start_pair(server: &Server, programs: &Path, api: &str) -> (Node, Node) {
     let mut first = Node::start(server, programs, api, 0);
     wait_for_role(&mut first, "master", BOOTSTRAP_TIMEOUT);
@@ -222,7 +223,7 @@ pub(crate) fn start_pair(server: &Server, programs: &Path, api: &str) -> (Node, 
     (first, second)
 }
 
-/// The replica leads and takes writes, and the old leader comes back as its replica.
+/// Asserts that the replica is promoted and accepts writes, and that the old leader rejoins as its replica.
 pub(crate) fn expect_promotion_and_rejoin(programs: &Path, first: &mut Node, second: &mut Node) {
     wait_for_role(second, "master", SHORT_TIMEOUT);
     until("a write to the new leader", SHORT_TIMEOUT, || {
@@ -242,7 +243,7 @@ fn patroni_fails_over_when_the_leader_dies() {
     let programs = postgresql();
     in_own_network(|| {
         let server = Server::start();
-        // The database's own user goes through this folder.
+        // PostgreSQL's unprivileged user must be able to traverse this directory.
         fs::set_permissions(server.dir(), fs::Permissions::from_mode(0o755)).unwrap();
         let (mut first, mut second) = start_pair(&server, &programs, "etcd");
         expect_keys(&server, &first, &second);
@@ -254,16 +255,16 @@ fn patroni_fails_over_when_the_leader_dies() {
         );
         let killed = Instant::now();
         first.process.kill();
-        until("the end of the old leader's database", SHORT_TIMEOUT, || {
+        until("the old leader's database to stop", SHORT_TIMEOUT, || {
             first.query(&programs, "SELECT 1").err()
         });
         expect_change_of_leader(&server, &first, &second, index);
         let took = killed.elapsed();
         let limit = Duration::from_secs(TTL) + FAILOVER_MARGIN;
-        // A second less, for the store rounds up.
+        // Allow one second, because the store rounds the TTL up.
         assert!(
             took.as_secs() + 1 >= left,
-            "the key ended after {took:?} though it had {left} s left"
+            "the key expired after {took:?} though it had {left} s left"
         );
         assert!(took <= limit, "the fail-over took {took:?}, more than {limit:?}");
         expect_promotion_and_rejoin(&programs, &mut first, &mut second);
@@ -271,10 +272,10 @@ fn patroni_fails_over_when_the_leader_dies() {
     });
 }
 
-/// What Patroni keeps in the store, and that the leader's key lives on because it is renewed.
+/// Checks Patroni's keys in the store, and that the leader key's TTL is renewed.
 fn expect_keys(server: &Server, first: &Node, second: &Node) {
     for key in ["initialize", "config", "status", "history"] {
-        // The history comes with the first change of leader only.
+        // The `history` key is created only at the first leader change.
         let expected = if key == "history" { 404 } else { 200 };
         let response = server.request("GET", &format!("/v2/keys/service/demo/{key}"), "");
         assert_eq!(response.status, expected, "{key}: {}", response.text());
@@ -302,7 +303,7 @@ fn expect_keys(server: &Server, first: &Node, second: &Node) {
     });
 }
 
-/// The history of the leader's key after `index`: perhaps renewals, then its end, then its making by the other node.
+/// Checks the leader key's events after `index`: optional renewals, then expiry, then creation by the other node.
 fn expect_change_of_leader(server: &Server, old: &Node, new: &Node, mut index: u64) {
     let mut event = Value::Null;
     while event["action"] != "expire" {
@@ -329,7 +330,7 @@ fn next_event(server: &Server, index: &mut u64) -> Value {
     event
 }
 
-/// Patroni's own view, as its operator gets it.
+/// Checks the roles shown by `patronictl list`.
 pub(crate) fn expect_list(server: &Server, first: &Node, second: &Node) {
     let mut patronictl = clean_command("/usr/bin/patronictl", server.dir());
     patronictl

@@ -1,5 +1,5 @@
-//! Patroni with `etcd3`, which speaks JSON below `/v3/`: the leader's key hangs on a lease, and the replica hears of its end by
-//! a watch.
+//! Tests Patroni's `etcd3` backend, which uses the JSON gateway at `/v3/`. The leader key is attached to a
+//! lease, and the replica watches for its deletion.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -23,7 +23,7 @@ fn patroni_with_etcd3_fails_over_when_the_leader_dies() {
     in_own_network(|| {
         let server = Server::start();
         let etcdctl = Etcdctl::new(&etcdctl, &server.url(), server.dir());
-        // The database's own user goes through this folder.
+        // PostgreSQL's unprivileged user must be able to traverse this directory.
         fs::set_permissions(server.dir(), fs::Permissions::from_mode(0o755)).unwrap();
         let (mut first, mut second) = start_pair(&server, &programs, "etcd3");
         until("both members' keys", SHORT_TIMEOUT, || {
@@ -48,13 +48,13 @@ fn patroni_with_etcd3_fails_over_when_the_leader_dies() {
         let (killed, left) = (Instant::now(), left());
         first.process.kill();
         let limit = Duration::from_secs(TTL + LOOP_WAIT_SECS) + FAILOVER_MARGIN;
-        until("the end of the leader's key", limit, || {
+        until("the leader key to expire", limit, || {
             watch.output().contains("DELETE").then_some(())
         });
         let took = killed.elapsed();
         assert!(
             took.as_secs() >= left,
-            "the key ended after {took:?} though it had {left} s left"
+            "the key expired after {took:?} though it had {left} s left"
         );
         wait_for(
             &watch,

@@ -1,5 +1,5 @@
-//! The clients' programs: looked for, installed into the target folder when a registry has them, and run with none
-//! of the caller's settings.
+//! Locates third-party clients, installs them from package registries into the target directory, and runs
+//! them in a clean environment.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,32 +8,32 @@ use std::time::Duration;
 
 use berth_harness::{CommandOutput, is_full_run, run, skip};
 
-/// Longest time of an installation: a registry's answer and a build of everything on a busy machine.
+/// Timeout for an installation, including download and a full build on a busy machine.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(400);
-/// Longest time of a client's run that waits for nothing.
+/// Timeout for a client command that does not block.
 pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_secs(20);
-/// Longest time of a client's run that waits for times to live and for other clients.
+/// Timeout for a client command that waits for TTLs or other clients.
 pub(crate) const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) const GO: &str = "/usr/bin/go";
-/// Where Debian has the sources of etcd.
+/// Location of Debian's etcd sources.
 pub(crate) const ETCD_SOURCES: &str = "/usr/share/gocode/src/go.etcd.io/etcd";
 
-/// A file of this suite.
+/// The path of a file in `tests/clients`.
 pub(crate) fn source_path(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("tests/clients")
         .join(name)
 }
 
-/// A place in the target folder that outlives the run.
+/// A cache directory under `target` that persists across test runs.
 pub(crate) fn cache_dir(name: &str) -> PathBuf {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("clients").join(name);
     fs::create_dir_all(&dir).unwrap();
     dir
 }
 
-/// Fails the test unless `file` of a Debian package is there.
+/// Fails the test if `file` from the given Debian package is missing.
 pub(crate) fn require_package(file: &str, package: &str) {
     assert!(
         Path::new(file).exists(),
@@ -41,7 +41,7 @@ pub(crate) fn require_package(file: &str, package: &str) {
     );
 }
 
-/// Whether this is the full run; otherwise the test is skipped.
+/// Whether `BERTH_TEST_FULL=1` is set. If not, reports the test as skipped.
 pub(crate) fn runs_in_full_mode(what: &str) -> bool {
     if !is_full_run() {
         skip(&format!("{what}, without BERTH_TEST_FULL=1"));
@@ -49,14 +49,14 @@ pub(crate) fn runs_in_full_mode(what: &str) -> bool {
     is_full_run()
 }
 
-/// Keeps other tests, which are other processes, from doing the same until the file is dropped.
+/// Takes a file lock that excludes other test processes until the file is dropped.
 fn lock(name: &str) -> fs::File {
     let file = fs::File::create(cache_dir("locks").join(name)).unwrap();
     file.lock().unwrap();
     file
 }
 
-/// A command with a clean environment: no proxy, no endpoint, no credential of the caller.
+/// A command with a clean environment: it inherits no proxies, endpoints or credentials.
 pub(crate) fn clean_command(program: impl AsRef<std::ffi::OsStr>, home: &Path) -> Command {
     let mut command = Command::new(program);
     command
@@ -74,18 +74,18 @@ pub(crate) fn clean_command(program: impl AsRef<std::ffi::OsStr>, home: &Path) -
     command
 }
 
-/// Runs an installation step, with the caller's environment, for that is where a registry is set.
+/// Runs an installation step with the inherited environment, which configures the package registries.
 pub(crate) fn install(what: &str, command: &mut Command) -> CommandOutput {
     install_within(what, INSTALL_TIMEOUT, command)
 }
 
 fn install_within(what: &str, limit: Duration, command: &mut Command) -> CommandOutput {
-    // The package managers share their caches.
+    // Serialize installations, because they share package manager caches.
     let _lock = lock("installing");
     let finished = run(command.stdin(std::process::Stdio::null()), limit);
     assert_eq!(
         finished.code, 0,
-        "{what} could not be installed, so what it would show is not shown:\n{}{}",
+        "cannot install {what}, so its tests cannot run:\n{}{}",
         finished.stdout, finished.stderr
     );
     finished
@@ -109,14 +109,15 @@ pub(crate) fn build_go_tests(name: &str, package: &Path, flags: &[&str]) -> Path
     suite
 }
 
-/// The folder `name` with what `command` puts into the folder that it is given; made once and kept.
+/// Returns the cache directory `name`, running `command` to populate it on first use.
 ///
-/// The name carries the versions. A half-made folder is never seen: it gets its name when it is complete.
+/// `name` includes the versions. The directory is renamed into place when complete, so a partial install is
+/// never visible.
 pub(crate) fn install_once(name: &str, command: impl FnOnce(&Path) -> Command) -> PathBuf {
     install_once_within(name, INSTALL_TIMEOUT, command)
 }
 
-/// The same for what takes longer.
+/// Like `install_once`, with a custom timeout.
 pub(crate) fn install_once_within(
     name: &str,
     limit: Duration,

@@ -1,5 +1,5 @@
-//! Whole projects, as people have them: each client brings them up by one command, their services find each other and are
-//! found in the store, and nothing is left afterwards. The files stand in `projects/`.
+//! Tests realistic Compose projects with each client: one command brings them up, services resolve each other
+//! and are registered in the store, and `down` leaves nothing behind. The files are in `projects/`.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use crate::programs::{
     LONG_TIMEOUT, SHORT_TIMEOUT, clean_command, install_once, require_package, source_path,
 };
 
-/// Python and redis of Debian 13, as the image `debian-base`.
+/// The Debian 13 packages in the `debian-base` image: Python and Redis.
 const BASE_PACKAGES: [&str; 6] = [
     "base-files",
     "coreutils",
@@ -22,25 +22,25 @@ const BASE_PACKAGES: [&str; 6] = [
     "redis-server",
 ];
 
-/// A container's process gets this long to end, in seconds: Python as a container's first one ignores SIGTERM.
+/// Container stop timeout in seconds. It is short because Python ignores SIGTERM as PID 1.
 const STOP_TIMEOUT_SECS: &str = "1";
 
-/// Who reads a project's file.
+/// A Compose implementation.
 #[derive(Debug, Clone, Copy)]
 enum Client {
-    /// Debian 12's, in Python.
+    /// Debian 12's Python `docker-compose`.
     DockerCompose,
-    /// Debian 13's, a plugin of docker's command line.
+    /// Debian 13's `docker compose` CLI plugin.
     Compose,
     Berth,
 }
 
 const CLIENTS: [Client; 3] = [Client::DockerCompose, Client::Compose, Client::Berth];
 
-/// The files of a small Debian 13.
+/// A minimal Debian 13 root filesystem.
 pub(crate) fn debian_base() -> PathBuf {
     install_once("debian-13-python", |dir| {
-        // Without its byte code, each start of Python compiles all that it imports.
+        // Precompile the bytecode, or Python would recompile all imports on every start.
         let steps = r#""$0" "$@" && chroot "$1" python3 -E -c "import flask.cli, redis""#;
         let mut script = Command::new("sh");
         script.args(["-c", steps]).arg(source_path("debian13.sh"));
@@ -49,11 +49,11 @@ pub(crate) fn debian_base() -> PathBuf {
     })
 }
 
-/// An engine that registers in a store.
+/// An engine and the store in which it registers containers.
 struct ComposeFixture {
     docker_fixture: DockerFixture,
     store: Store,
-    // Last: the store's files are below it.
+    // Dropped last, because it contains the store's files.
     _files: Scratch,
 }
 
@@ -81,7 +81,7 @@ impl ComposeFixture {
         }
     }
 
-    /// A command on a project, in its folder.
+    /// Runs a Compose command in the project's directory.
     fn compose(&self, client: Client, project: &str, arguments: &[&str]) -> CommandOutput {
         let home = self.docker_fixture.scratch.path();
         let mut command = match client {
@@ -102,7 +102,7 @@ impl ComposeFixture {
         run(&mut command, LONG_TIMEOUT)
     }
 
-    /// What the store has for a port of a service.
+    /// The address registered in the store for a service's port.
     fn registered_address(&self, service: &str, port: &str) -> Option<SocketAddr> {
         let key = format!("/v2/keys/services/{service}/{port}");
         let response = request(self.store.address(), "GET", &key, &[], b"").unwrap();
@@ -115,7 +115,7 @@ impl ComposeFixture {
         })
     }
 
-    /// No container, network or volume, and no service in the store.
+    /// Asserts that no containers, networks, volumes or registrations remain.
     fn assert_cleaned_up(&self) {
         assert_eq!(self.docker_fixture.docker(&["ps", "-aq"]).ok(), "");
         assert_eq!(self.docker_fixture.docker(&["volume", "ls", "-q"]).ok(), "");
@@ -123,7 +123,7 @@ impl ComposeFixture {
             .docker_fixture
             .docker(&["network", "ls", "--filter=type=custom", "-q"]);
         assert_eq!(networks.ok(), "");
-        // Empty directories go a moment after their keys.
+        // Empty directories are deleted shortly after their keys.
         until("a store without services", SHORT_TIMEOUT, || {
             let services = request(self.store.address(), "GET", "/v2/keys/services/", &[], b"").unwrap();
             let left = services.json()["node"]["nodes"].clone();
@@ -140,7 +140,7 @@ fn project_dir(project: &str) -> PathBuf {
     source_path("projects").join(project)
 }
 
-/// The page at an address, as soon as somebody serves it.
+/// Polls the address until it returns 200, and returns the body.
 fn fetch_page(address: SocketAddr) -> String {
     until(&format!("a page at {address}"), SHORT_TIMEOUT, || {
         let response = request(address, "GET", "/", &[], b"").ok()?;
@@ -168,7 +168,7 @@ fn a_web_application_counts_in_redis_with_each_client() {
         fixture.assert_cleaned_up();
     }
 
-    // The same by docker's command line alone.
+    // Run the same application with plain `docker` commands.
     let docker = |arguments: &[&str]| fixture.docker_fixture.docker(arguments).ok().to_owned();
     let dir = project_dir("counter");
     docker(&["build", "-t", "counter", &dir.to_string_lossy()]);
@@ -203,7 +203,7 @@ fn three_tier_project_starts_in_dependency_order_with_each_client() {
             let published = compose(&["port", "page", "5000"]);
             fetch_page(published.ok().parse().unwrap())
         };
-        // The check of `app` counts as well.
+        // The health check of `app` also increments the visit counter.
         let number = |page: &str| -> u32 {
             let inner = page.trim_start_matches("<p>visit ").trim_end_matches("</p>");
             inner.parse().unwrap_or_else(|_| panic!("{client:?}: {page}"))

@@ -1,4 +1,5 @@
-//! python-etcd and python-etcd3: keys, error classes, watches, locks and an election. The scripts stand in `python/`.
+//! Tests python-etcd and python-etcd3: keys, error classes, watches, locks and an election. The scripts are
+//! in `python/`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,10 +11,10 @@ use crate::programs::{LONG_TIMEOUT, clean_command, install_once, require_package
 use crate::server::{PORT, Server};
 
 const PYTHON: &str = "/usr/bin/python3";
-/// The client and what it stands on, each at one version.
+/// Pinned versions of python-etcd and its dependencies.
 const PINS: &[&str] = &["python-etcd==0.4.5", "urllib3==1.26.18", "dnspython==2.6.1"];
 
-/// The folder with python-etcd.
+/// Installs python-etcd and returns its directory.
 pub(crate) fn library() -> PathBuf {
     install_once("python-etcd-0.4.5", |dir| {
         let mut pip = Command::new(PYTHON);

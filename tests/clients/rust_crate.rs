@@ -1,5 +1,5 @@
-//! The `etcd` crate of Rust: a program of its own, outside the workspace, because the crate stands on a runtime of
-//! another age.
+//! Tests Rust's `etcd` crate through a separate binary outside the workspace, because the crate needs an
+//! obsolete async runtime.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -20,7 +20,7 @@ pub(crate) fn program() -> PathBuf {
         .arg(source_path("rust-etcd/Cargo.toml"))
         .arg("--target-dir")
         .arg(&target)
-        // What the outer cargo says about flags is not meant for a crate of this age.
+        // The workspace's rustflags do not suit such an old crate.
         .env_remove("RUSTFLAGS")
         .env_remove("CARGO_ENCODED_RUSTFLAGS");
     install("the etcd crate", &mut cargo);

@@ -1,24 +1,24 @@
-//! The server that the clients talk to, whichever program it is.
+//! The server under test: either Berth or etcd.
 
 use std::net::SocketAddr;
 use std::path::Path;
 
 use berth_harness::{Berth, Etcd, Response, Scratch, Store, request};
 
-/// The port that clients take when nobody names one.
+/// The default etcd client port.
 pub(crate) const PORT: u16 = 2379;
-/// The reference's own peer port, out of the way of members that a test starts.
+/// Peer port of the reference etcd, chosen not to clash with members that tests start.
 const PEER_PORT: u16 = 23_800;
 
-/// Whether etcd is under test in the place of Berth.
+/// Whether the tests run against real etcd instead of Berth.
 pub(crate) fn is_reference() -> bool {
     std::env::var_os("REFERENCE").is_some()
 }
 
-/// A fresh one-member server on a fixed port of the test's own loopback.
+/// A fresh single-member server on a fixed port in the test's network namespace.
 #[derive(Debug)]
 pub(crate) struct Server {
-    // Declared before the folder, so the process ends before its files go.
+    // Declared before `scratch`, so the process stops before its files are deleted.
     program: Program,
     scratch: Scratch,
 }
@@ -30,12 +30,12 @@ enum Program {
 }
 
 impl Server {
-    /// Starts it on the usual port.
+    /// Starts the server on the default port.
     pub(crate) fn start() -> Self {
         Self::start_on(PORT)
     }
 
-    /// Starts it on `port`.
+    /// Starts the server on `port`.
     pub(crate) fn start_on(port: u16) -> Self {
         let scratch = Scratch::new();
         let program = if is_reference() {
@@ -48,7 +48,7 @@ impl Server {
         Self { program, scratch }
     }
 
-    /// Its client address.
+    /// The server's client address.
     pub(crate) fn address(&self) -> SocketAddr {
         match &self.program {
             Program::Berth(store) => store.address(),
@@ -56,23 +56,23 @@ impl Server {
         }
     }
 
-    /// Its client URL.
+    /// The server's client URL.
     pub(crate) fn url(&self) -> String {
         format!("http://{}", self.address())
     }
 
-    /// A folder for the files of the test.
+    /// The test's temporary directory.
     pub(crate) fn dir(&self) -> &Path {
         self.scratch.path()
     }
 
-    /// One request; `form` becomes the body of a form.
+    /// Sends a request with `form` as its URL-encoded body.
     pub(crate) fn request(&self, method: &str, target: &str, form: &str) -> Response {
         form_request(self.address(), method, target, form)
             .unwrap_or_else(|error| panic!("{method} {target}: {error}"))
     }
 
-    /// How many watches it has open.
+    /// The number of open watches.
     pub(crate) fn watch_count(&self) -> u64 {
         self.request("GET", "/v2/stats/store", "").json()["watchers"]
             .as_u64()
@@ -80,7 +80,7 @@ impl Server {
     }
 }
 
-/// One request to any server that speaks this API.
+/// Sends a request with a URL-encoded body to any address.
 pub(crate) fn form_request(
     address: SocketAddr,
     method: &str,

@@ -1,4 +1,4 @@
-//! Fetches and builds the clients. `cargo xtask test` runs this before the first test, and only this with a network.
+//! Downloads and builds the clients. `cargo xtask test` runs this first, as the only step with network access.
 
 use berth_harness::is_full_run;
 

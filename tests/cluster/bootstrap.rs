@@ -1,4 +1,4 @@
-//! Forming a cluster, being served by each of its members, and who is not let in.
+//! Tests cluster bootstrap, serving requests from every member, and rejection of invalid peers.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -23,7 +23,7 @@ fn every_member_accepts_and_replicates_writes() {
         let index = response.json()["node"]["modifiedIndex"].as_u64().unwrap();
         assert!(index > last);
         last = index;
-        // Who wrote there reads it there, without a quorum.
+        // Read-your-writes holds on the same member, even without a quorum read.
         let own = cluster
             .request(at, "GET", &format!("/v2/keys/k/{at}"), "")
             .unwrap();
@@ -37,7 +37,7 @@ fn every_member_accepts_and_replicates_writes() {
         assert_eq!(all["node"]["nodes"].as_array().unwrap().len(), 3, "{all}");
     }
     check_members(&cluster);
-    // What members say about themselves is remembered by all, once the log has it. The port for members shows only that.
+    // Client URLs survive a restart once they are in the Raft log. The peer port lists only URLs from the log.
     until("client URLs in the log", Duration::from_secs(10), || {
         let members = request(cluster.members()[1].peer, "GET", "/members", &[], b"").ok()?;
         let members = members.text();
@@ -110,12 +110,12 @@ fn member_with_wiped_data_directory_is_rejected() {
     cluster.kill(at);
     fs::remove_dir_all(&cluster.members()[at].data).unwrap();
     cluster.restart(at);
-    until("a word about it", Duration::from_secs(20), || {
+    until("the rejection to be logged", Duration::from_secs(20), || {
         cluster.log(at).contains("another data directory").then_some(())
     });
     let health = cluster.request(at, "GET", "/health", "").unwrap();
     assert_eq!(health.status, 503);
-    // The others go on.
+    // The other members keep accepting writes.
     let other = cluster.leader();
     assert_eq!(
         cluster
@@ -151,7 +151,7 @@ fn garbage_on_peer_port_is_harmless() {
     ] {
         let mut socket = TcpStream::connect(peer).unwrap();
         socket.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
-        // It may close before all is written.
+        // The member may close the connection before the write completes.
         let _ = socket.write_all(&bytes);
         let mut response = Vec::new();
         let _ = socket.read_to_end(&mut response);

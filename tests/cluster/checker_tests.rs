@@ -1,4 +1,4 @@
-//! The check of histories finds what is planted in a sound one.
+//! Tests that the history checker detects violations injected into a valid history.
 
 use berth_checker::{Call, CallResult, RegisterValue};
 
@@ -28,7 +28,8 @@ fn event(index: u64, value: Option<u64>, prev: Option<RegisterValue>) -> Event {
     }
 }
 
-/// Two writes, a read, a write without an answer that happened, a removal without an answer that happened, a lease.
+/// A valid history: two writes, a read, an unacknowledged write and delete that were both applied, and a key
+/// with a TTL.
 fn valid_history() -> History {
     let done = |modified, prev| CallResult::Done { modified, prev };
     let unacknowledged = |invoke, call| RecordedRequest {
@@ -116,7 +117,9 @@ fn observation(
 fn assert_detected(corrupt: impl FnOnce(&mut History), expected: &str) {
     let mut history = valid_history();
     corrupt(&mut history);
-    let error = history.check().expect_err("the planted violation was not found");
+    let error = history
+        .check()
+        .expect_err("the injected violation was not detected");
     assert!(error.contains(expected), "{error}");
 }
 
@@ -128,12 +131,12 @@ fn valid_history_passes() {
         (2, 2, 2, 6)
     );
     assert_eq!((counts.expired, counts.undecided), (1, 0));
-    // One member was away for longer than the history of events reaches.
+    // One member fell behind by more than the retained event history.
     let mut late = valid_history();
     late.watch_logs[1].events.drain(1..);
     late.watch_logs[1].gaps.push((5, 1_007));
     late.check().unwrap();
-    // One member left after the fifth index.
+    // One member left after index 5.
     let mut gone = valid_history();
     gone.watch_logs[1].events.truncate(2);
     gone.watch_logs[1].left = Some(5);
@@ -147,15 +150,15 @@ fn departed_member_must_deliver_earlier_events() {
             history.watch_logs[1].events.truncate(1);
             history.watch_logs[1].left = Some(5);
         },
-        "never told of event 5",
+        "never delivered event 5",
     );
-    // What it told after its farewell has no holes either.
+    // Events delivered after the departure marker must have no gaps either.
     assert_detected(
         |history| {
             history.watch_logs[1].events.remove(2);
             history.watch_logs[1].left = Some(4);
         },
-        "never told of event 6",
+        "never delivered event 6",
     );
 }
 
@@ -163,11 +166,11 @@ fn departed_member_must_deliver_earlier_events() {
 fn single_key_watcher_must_get_exactly_its_events() {
     assert_detected(
         |history| drop(history.watch_logs[2].events.remove(0)),
-        "never told of event 8",
+        "never delivered event 8",
     );
     assert_detected(
         |history| history.watch_logs[2].only_key = Some("/h/0".to_owned()),
-        "to one who did not ask",
+        "to a watcher of another key",
     );
 }
 
@@ -185,11 +188,11 @@ fn injected_violations_are_detected() {
         |history| {
             history.watch_logs[1].events.remove(2);
         },
-        "never told of event 6",
+        "never delivered event 6",
     );
     assert_detected(
         |history| history.watch_logs[0].events.swap(0, 1),
-        "told of 4 after 5",
+        "delivered event 4 after 5",
     );
     assert_detected(
         |history| history.watch_logs[1].events[1].1.value = Some(7),
@@ -213,17 +216,17 @@ fn injected_violations_are_detected() {
     );
     assert_detected(
         |history| history.requests[2].outcome = Some((35, CallResult::Found(cell(1, 4)))),
-        "fit no register",
+        "are not linearizable",
     );
     assert_detected(
         |history| history.requests[5].outcome = Some((70, CallResult::Found(cell(4, 6)))),
-        "fit no register",
+        "are not linearizable",
     );
     assert_detected(
         |history| {
             history.requests.remove(4);
         },
-        "nobody asked",
+        "no request explains",
     );
     assert_detected(
         |history| history.watch_logs[0].events[5].0 = 1_900_000,
@@ -239,7 +242,7 @@ fn injected_violations_are_detected() {
     );
 }
 
-/// Every watcher is told of one more event, or of another one.
+/// Applies the same change to the events of both recursive watchers.
 fn edit_events(history: &mut History, change: impl Fn(&mut Vec<(u64, Event)>)) {
     history.watch_logs[..2]
         .iter_mut()
@@ -267,12 +270,12 @@ fn events_without_a_request_are_detected() {
                     lease_watch.events.push((2_300_000, more.clone()));
                 }
             },
-            "nobody asked",
+            "no request explains",
         );
     }
     assert_detected(
         |history| edit_events(history, |events| events[3].1.action = "expire".to_owned()),
-        "nobody asked",
+        "no request explains",
     );
     assert_detected(
         |history| edit_events(history, |events| events[1].1.action = "create".to_owned()),
@@ -288,7 +291,7 @@ fn event_gaps_and_wrong_previous_values_are_detected() {
     );
     assert_detected(
         |history| edit_events(history, |events| drop(events.remove(2))),
-        "nobody was told of index 6",
+        "no watch delivered event 6",
     );
     assert_detected(
         |history| {
@@ -306,14 +309,14 @@ fn reads_of_impossible_states_are_detected() {
     };
     assert_read_rejected(
         observation(90, 7, false, Some("/h/0"), &[("/h/0", 3, 6)]),
-        "no state that ever was",
+        "a state that never existed",
     );
     assert_read_rejected(
         observation(90, 6, false, None, &[("/h/0", 2, 5)]),
-        "no state that ever was",
+        "a state that never existed",
     );
-    assert_read_rejected(observation(90, 8, false, None, &[]), "no state that ever was");
-    // What a plain read may show, one with a quorum may not.
+    assert_read_rejected(observation(90, 8, false, None, &[]), "a state that never existed");
+    // A stale result is allowed for a plain read but not for a quorum read.
     valid_history().check().unwrap();
     let old = |quorum| observation(60, 4, quorum, Some("/h/0"), &[("/h/0", 1, 4)]);
     let mut lagging = valid_history();

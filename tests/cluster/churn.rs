@@ -1,4 +1,4 @@
-//! Members that come and go as faults among other faults, on hosts that are network namespaces, under clients that record.
+//! Mixes membership changes with other faults while clients record a history. Hosts are network namespaces.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,18 +11,18 @@ use crate::nemesis::{MAX_FAULT_INTERVAL_MS, env_or, inject_random_fault, pick, s
 use crate::recorder::{Recording, check, record_history};
 use crate::{FAST_ELECTION_FLAGS, berth};
 
-/// Members at the beginning and at the end of each change.
+/// Cluster size before and after each membership change.
 const CLUSTER_SIZE: u8 = 3;
-/// One more member than that, and a host for one that joins while another one has not quite left.
+/// Enough hosts for one extra member, plus one that joins while another is still leaving.
 const HOSTS: u8 = CLUSTER_SIZE + 2;
-/// How long a change may take, over the faults that come in between.
+/// Timeout for a membership change, including faults injected during it.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long one request about members may take; a leader that is cut off never answers.
+/// Timeout for one members API request; a partitioned leader never responds.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a fault in the midst of a change lasts at least, in milliseconds, and how much longer at most.
+/// Duration in milliseconds of a fault during a membership change: the minimum and the maximum random addition.
 const FAULT_DURATION_MS: (u64, u64) = (300, 900);
 
-/// The members, where they stand, and who records them.
+/// The cluster, each member's host, and the history recorder.
 struct ChurnFixture<'a> {
     cluster: Cluster,
     lan: &'a Lan,
@@ -47,7 +47,7 @@ impl ChurnFixture<'_> {
         request_within(client, method, target, &json, body.as_bytes(), REQUEST_TIMEOUT).ok()
     }
 
-    /// What one member knows of all: ids by URL for members.
+    /// The member list as seen by one member, as (peer URL, ID) pairs.
     fn member_list(&self, at: usize) -> Option<Vec<(String, String)>> {
         let response = self.request(at, "GET", "/v2/members", "")?.json();
         let pair = |member: &Value| {
@@ -61,7 +61,8 @@ impl ChurnFixture<'_> {
         format!("http://{}", self.cluster.members()[at].peer)
     }
 
-    /// Asks one after the other to remove a member until it is done; what got no answer may have been done.
+    /// Sends the removal to each member in turn until it succeeds. A request without a response may still
+    /// have been applied.
     fn remove(&self, through: &[usize], victim: usize) {
         let url = self.url(victim);
         let id = until("a listed member", CHANGE_TIMEOUT, || {
@@ -79,17 +80,17 @@ impl ChurnFixture<'_> {
         });
     }
 
-    /// A member that ran when it was removed ends by itself.
+    /// Waits for a member that was removed while running to exit by itself.
     fn wait_for_removed_exit(&mut self, victim: usize, departure: u64) {
         let (code, log) = self.cluster.wait_removed(victim);
         assert_eq!(code, 1, "{log}");
-        let expected = "this member was removed from the cluster for ever";
+        let expected = "this member was removed from the cluster permanently";
         assert!(log.contains(expected), "{log}");
         self.recording()
             .remove_member(self.cluster.client(victim), departure);
     }
 
-    /// A member is removed while nobody can tell it so, and is back later with all that it had.
+    /// Removes a member while it is partitioned, then restarts it with its old data.
     fn remove_isolated_and_restart(&mut self, victim: usize, time: u64) {
         let departure = self.recording().mark_departure(self.cluster.client(victim));
         self.lan.isolate(self.hosts[victim]);
@@ -101,7 +102,7 @@ impl ChurnFixture<'_> {
         self.wait_for_removed_exit(victim, departure);
     }
 
-    /// A fresh member on a host where nobody stands is made known to the others and started; `midst` comes right then.
+    /// Adds a new member on a free host and starts it. Calls `inject_fault` right after the start.
     fn join(&mut self, through: &[usize], inject_fault: impl FnOnce(&mut Self)) -> usize {
         let taken: Vec<u8> = self
             .cluster
@@ -122,7 +123,7 @@ impl ChurnFixture<'_> {
         let known = until("an added member", CHANGE_TIMEOUT, || {
             let through = *candidates.next()?;
             let response = self.request(through, "POST", "/v2/members", &body)?;
-            // Nobody else asks for it: one that is there is what an attempt without an answer has done.
+            // No other client adds this member, so a 409 means that an earlier attempt succeeded without a response.
             let added = [201, 409].contains(&response.status);
             let known = self.member_list(through).filter(|_| added)?;
             known.iter().any(|(known, _)| *known == url).then_some(known)
@@ -143,7 +144,7 @@ impl ChurnFixture<'_> {
     }
 }
 
-/// One change of the members, and a fault in its midst.
+/// Performs one random membership change, with a fault injected during it.
 fn change_membership(fixture: &mut ChurnFixture<'_>, prng: &mut Prng) -> &'static str {
     let leader = fixture.cluster.leader();
     let present = fixture.cluster.current_members();
@@ -152,7 +153,7 @@ fn change_membership(fixture: &mut ChurnFixture<'_>, prng: &mut Prng) -> &'stati
     match prng.below(7) {
         0 => {
             let departure = fixture.recording().mark_departure(fixture.cluster.client(leader));
-            // Itself first; it may end before it answers again.
+            // Try the leader itself first, then the others, because it may exit before responding.
             let through: Vec<usize> = [leader].into_iter().chain(fixture.others(leader)).collect();
             fixture.remove(&through, leader);
             fixture.wait_for_removed_exit(leader, departure);
@@ -215,7 +216,7 @@ fn change_membership(fixture: &mut ChurnFixture<'_>, prng: &mut Prng) -> &'stati
                 sleep_ms(time);
                 fixture.cluster.resume(paused);
             });
-            "replacement while another one stands still"
+            "replacement while another member is paused"
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Members whose clocks disagree and jump: each runs in a time namespace of its own, with another offset at each start.
+//! Tests clock skew and jumps: each member runs in its own time namespace, with a different offset at each start.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::{Duration, Instant};
@@ -9,13 +9,13 @@ use berth_harness::{Berth, Cluster, Scratch, need_root, rounds, until};
 use crate::recorder::{check, record_history};
 use crate::{FAST_ELECTION_FLAGS, berth};
 
-/// Kills of a leader, each followed by a start with another clock.
+/// Number of times the leader is killed and restarted with a different clock offset.
 const CLOCK_JUMPS: usize = 3;
 const FULL_RUN_CLOCK_JUMPS: usize = 5;
 /// The largest offset of a clock, in seconds: more than a month.
 const MAX_OFFSET_SECS: u64 = 3_000_000;
 
-/// The binary behind a script that gives each start the clock that a file says.
+/// Wraps the binary in a script that applies the clock offset from a per-member file at each start.
 fn with_clocks(scratch: &Scratch) -> Berth {
     let path = scratch.join("clocked");
     let offsets = scratch.join("offset");
@@ -54,7 +54,7 @@ fn clock_jumps_do_not_expire_leases_early() {
             });
             let leader = cluster.leader();
             cluster.kill(leader);
-            // From far ahead to far behind and back.
+            // Alternate between the smallest and the largest offset.
             let offset = if jump % 2 == 0 { 0 } else { MAX_OFFSET_SECS };
             set_clock(&scratch, leader, offset + prng.below(1_000));
             cluster.restart(leader);

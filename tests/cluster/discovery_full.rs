@@ -1,4 +1,4 @@
-//! One more than a discovery directory wants, gateways that find members by one, and an HTTP proxy on the way to it.
+//! Tests discovery URLs: a member that finds the cluster full, gateways that discover members, and `--discovery-proxy`.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -14,9 +14,9 @@ use crate::berth;
 const TIMEOUT: Duration = Duration::from_secs(30);
 const DISCOVERY_PATH: &str = "/v2/keys/_etcd/registry/token";
 
-/// A directory for one member, and that member.
+/// A discovery service for a cluster of size 1, and that cluster's member.
 struct DiscoveryFixture {
-    // Before the files that they write.
+    // Declared before `scratch`, so the processes stop before their files are deleted.
     service: Store,
     member: Process,
     address: SocketAddr,
@@ -60,7 +60,7 @@ impl DiscoveryFixture {
         format!("{}{DISCOVERY_PATH}", self.service.url())
     }
 
-    /// `etcd` with words beside its directory and its address.
+    /// Starts berth as `etcd` with a data directory, listen URLs and extra `args`.
     fn etcd(&self, address: SocketAddr, args: &[&str]) -> Process {
         let program = self.scratch.join("etcd");
         if !program.exists() {
@@ -79,7 +79,7 @@ impl DiscoveryFixture {
         Process::start(&mut command, &self.scratch.join("late.log"))
     }
 
-    /// Waits until what is written through a gateway is at the member.
+    /// Waits until a write through the gateway reaches the member.
     fn expect_gateway(&self, process: &mut Process, address: SocketAddr) {
         until("a write through the gateway", TIMEOUT, || {
             assert_eq!(process.exit_status(), None, "{}", process.output());
@@ -120,7 +120,7 @@ fn extra_member_becomes_gateway_or_exits() {
     assert!(gateway.stop().success());
     assert!(!fixture.scratch.join("second/member").exists());
 
-    // As in etcd, where nothing else is said; and an exit where that is.
+    // As in etcd, the fallback defaults to `proxy`; with `exit` the process exits.
     let address = free_address();
     let mut gateway = fixture.etcd(address, &["--discovery", &url]);
     fixture.expect_gateway(&mut gateway, address);
@@ -151,7 +151,7 @@ fn extra_member_becomes_gateway_or_exits() {
     );
     assert_eq!(odd.wait(TIMEOUT).code(), Some(2), "{}", odd.output());
 
-    // What they were they are again, without the directory.
+    // Both restart as gateways even when the discovery service is down.
     fixture.service.kill();
     let address = free_address();
     let mut gateway = store(&fixture.scratch, "second", address, &args);
@@ -195,7 +195,7 @@ fn gateways_find_members_by_discovery_url() {
     );
 }
 
-/// An HTTP proxy for plain requests, which tells the first line of each.
+/// Starts a plain HTTP forward proxy that reports each request line on a channel.
 fn http_proxy() -> (SocketAddr, mpsc::Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
@@ -203,7 +203,7 @@ fn http_proxy() -> (SocketAddr, mpsc::Receiver<String>) {
     std::thread::spawn(move || {
         for socket in listener.incoming() {
             let Ok(socket) = socket else { return };
-            // Its caller may leave at any moment.
+            // Ignore errors: the client may disconnect at any time.
             drop(forward_request(socket, &sender));
         }
     });
@@ -230,7 +230,7 @@ fn forward_request(mut socket: TcpStream, seen: &mpsc::Sender<String>) -> std::i
     loop {
         let length = lines.read(&mut rest)?;
         service.write_all(&rest[..length])?;
-        // Heads and bodies of this test come in one or two pieces, and the answer ends the connection.
+        // In this test a request arrives in one or two chunks, and the connection is closed after the response.
         service.set_read_timeout(Some(Duration::from_millis(200)))?;
         let mut response = Vec::new();
         match service.read_to_end(&mut response) {
@@ -284,7 +284,7 @@ fn process_waiting_for_discovery_stops_cleanly() {
     let mut gateway = Process::start(&mut command, &scratch.join("gateway.log"));
     for (process, expected) in [
         (&mut member, "registering"),
-        (&mut gateway, "looking for the members"),
+        (&mut gateway, "discovering cluster members"),
     ] {
         until(expected, TIMEOUT, || {
             process.output().contains(expected).then_some(())

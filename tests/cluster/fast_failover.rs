@@ -1,4 +1,5 @@
-//! A leader whose process ends is replaced without waiting for the election time-out, and one that lives keeps its office.
+//! A leader whose process exits is replaced without waiting for the election timeout; a live leader keeps its
+//! leadership.
 
 use std::time::{Duration, Instant};
 
@@ -6,17 +7,18 @@ use berth_harness::{Cluster, Scratch, request_within, rounds, until};
 
 use crate::berth;
 
-/// An election time-out that no test waits for: whoever takes a silence for an end fails here.
+/// An election timeout longer than any test waits, so a failover that relies on missed heartbeats fails the test.
 const LONG_ELECTION_FLAGS: [&str; 4] = ["--heartbeat-interval", "100", "--election-timeout", "30000"];
-/// The longest time without a write after a kill: far below the time-out, far above what a busy machine takes.
+/// Maximum write outage after a kill: well below the election timeout, well above the failover time on a busy machine.
 const MAX_WRITE_GAP: Duration = Duration::from_secs(15);
-/// How often the leader is killed, and with `BERTH_TEST_FULL`.
+/// Number of leader kills; the second value applies with `BERTH_TEST_FULL`.
 const KILLS: usize = 2;
 const FULL_RUN_KILLS: usize = 20;
-/// A write that was on its way to the leader when that ended gets no answer; another member is asked then.
+/// A write in flight to a dying leader gets no response. After this timeout it is retried on another member.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Three members, without waiting for a first election: a lone member leads at once, and the others join it.
+/// Starts three members without waiting for an election timeout: a single member leads immediately, and the
+/// others join it.
 fn start(scratch: &Scratch) -> Cluster {
     let mut cluster = Cluster::start(&berth(), scratch, 1, &LONG_ELECTION_FLAGS);
     cluster.wait_all_healthy();

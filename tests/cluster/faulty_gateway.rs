@@ -1,5 +1,5 @@
-//! A gateway that lies: what it makes of the answers and requests of a sound member must be found by the check of the
-//! record, or that check would not find it in an unsound member either.
+//! Validates the history checker with a gateway that corrupts a correct member's requests and responses. A
+//! fault that the checker misses here would also be missed in a buggy member.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -13,87 +13,94 @@ use serde_json::{Value, json};
 use crate::recorder::{MIN_FINAL_VALUE, REQUEST_TIMEOUT, record_history, verdict};
 use crate::{FAST_ELECTION_FLAGS, berth};
 
-/// A lie is told to every so manieth whom it fits.
+/// The fault is injected at every Nth opportunity.
 const FAULT_PERIOD: u64 = 10;
-/// How long clients record.
+/// How long the clients record a history.
 const RECORDING_DURATION: Duration = Duration::from_millis(1_200);
-/// How many lies are tried at the same time: a recording keeps a processor busy.
+/// Number of faults tested in parallel. Each recording keeps one CPU busy.
 const CONCURRENCY: usize = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum InjectedFault {
-    /// The gateway is honest.
+    /// No fault.
     Nothing,
-    /// A write is acknowledged and not made.
+    /// A write is acknowledged but not applied.
     WriteLost,
-    /// A write is made twice.
+    /// A write is applied twice.
     WriteTwice,
-    /// A write is made and refused.
+    /// A write is applied but reported as failed.
     WriteRefused,
-    /// A write is answered with what an earlier one was told.
+    /// A write gets the response of an earlier write.
     AnswerOfAnother,
-    /// A quorum read is answered with what was there before.
+    /// A quorum read returns a stale value.
     StaleRead,
     /// A listing lacks a key.
     KeyHidden,
-    /// An event is not told.
+    /// A watch event is dropped.
     EventLost,
-    /// An event is told twice.
+    /// A watch event is delivered twice.
     EventTwice,
-    /// Two events are told in the other order.
+    /// Two watch events are reordered.
     EventsSwapped,
-    /// An event tells of another value.
+    /// A watch event carries the wrong value.
     EventForged,
-    /// A lease gets less time than it was asked for.
+    /// A key gets a shorter TTL than requested.
     LeaseCut,
-    /// A watch is told that events are gone which are there.
+    /// A watch gets error 401 (event index cleared) although the events are still available.
     ClearedForNothing,
 }
 
-/// Each lie with words of what has to be found; any of them will do.
+/// Each fault with fragments of the expected checker error. Any one of them must match.
 const FAULTS: [(InjectedFault, &[&str]); 13] = [
     (InjectedFault::Nothing, &["nothing: "]),
     (
         InjectedFault::WriteLost,
         &["acknowledged was", "acknowledged write is lost", "given twice"],
     ),
-    (InjectedFault::WriteTwice, &["nobody asked"]),
-    (InjectedFault::WriteRefused, &["nobody asked"]),
+    (InjectedFault::WriteTwice, &["no request explains"]),
+    (InjectedFault::WriteRefused, &["no request explains"]),
     (
         InjectedFault::AnswerOfAnother,
         &["given twice", "acknowledged was"],
     ),
     (
         InjectedFault::StaleRead,
-        &["no state that ever was", "is older than", "fit no register"],
+        &[
+            "a state that never existed",
+            "is older than",
+            "are not linearizable",
+        ],
     ),
-    (InjectedFault::KeyHidden, &["no state that ever was"]),
+    (InjectedFault::KeyHidden, &["a state that never existed"]),
     (
         InjectedFault::EventLost,
         &[
-            "nobody was told of",
-            "never told of",
+            "no watch delivered event",
+            "never delivered event",
             "acknowledged write is lost",
         ],
     ),
-    (InjectedFault::EventTwice, &["told of"]),
-    (InjectedFault::EventsSwapped, &["told of"]),
+    (InjectedFault::EventTwice, &["delivered event"]),
+    (InjectedFault::EventsSwapped, &["delivered event"]),
     (
         InjectedFault::EventForged,
-        &["acknowledged was", "nobody asked", "another one"],
+        &["acknowledged was", "no request explains", "another one"],
     ),
     (InjectedFault::LeaseCut, &["expired early"]),
-    (InjectedFault::ClearedForNothing, &["cleared although", "told of"]),
+    (
+        InjectedFault::ClearedForNothing,
+        &["cleared although", "delivered event"],
+    ),
 ];
 
-/// Those that are tried without `BERTH_TEST_FULL`: one about writes, one about reads, one about events.
+/// The faults tested without `BERTH_TEST_FULL`: one each for writes, reads and events.
 const DEFAULT_FAULTS: [InjectedFault; 3] = [
     InjectedFault::WriteLost,
     InjectedFault::StaleRead,
     InjectedFault::EventTwice,
 ];
 
-/// A request as a client sends it.
+/// A parsed client request.
 struct Request {
     method: String,
     target: String,
@@ -101,7 +108,7 @@ struct Request {
 }
 
 impl Request {
-    /// It sets one of the keys that the clients share.
+    /// Whether this is an unconditional set of one of the clients' shared keys.
     fn is_plain_write(&self) -> bool {
         let key = self.target.strip_prefix("/v2/keys/h/").unwrap_or_default();
         let shared = key.parse::<u64>().is_ok();
@@ -109,11 +116,11 @@ impl Request {
             .body
             .strip_prefix("value=")
             .and_then(|text| text.parse().ok());
-        // The last writes are asked for until they are made.
+        // Exclude the final writes, which are retried until they succeed.
         shared && value.is_some_and(|value: u64| value < MIN_FINAL_VALUE)
     }
 
-    /// A read with a quorum of the first of them.
+    /// Whether this is a quorum read of the first shared key.
     fn reads_first_key(&self) -> bool {
         self.method == "GET" && self.target == "/v2/keys/h/0?quorum=true"
     }
@@ -141,20 +148,20 @@ fn read_request(client: &TcpStream) -> Option<Request> {
     Some(Request { method, target, body })
 }
 
-/// What a gateway does to one member's clients.
+/// A fault-injecting proxy in front of one member.
 struct Gateway {
     member: SocketAddr,
     fault: InjectedFault,
-    /// Whom the lie fits, so far.
+    /// Number of opportunities to inject the fault so far.
     opportunities: AtomicU64,
-    /// The index of the last answer.
+    /// The `X-Etcd-Index` of the last response.
     last_index: AtomicU64,
-    /// The last answers to a write and to a listing.
+    /// An earlier write or read response, saved for replay.
     saved_response: std::sync::Mutex<Option<Response>>,
 }
 
 impl Gateway {
-    /// Serves on a port of its own for as long as the test runs.
+    /// Listens on a free port until the test process exits.
     fn start(member: SocketAddr, fault: InjectedFault) -> SocketAddr {
         let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
         let address = listener.local_addr().unwrap();
@@ -174,13 +181,13 @@ impl Gateway {
         address
     }
 
-    /// Whether it is time for this lie.
+    /// Whether to inject this fault now.
     fn should_inject(&self, fault: InjectedFault) -> bool {
         self.fault == fault
             && self.opportunities.fetch_add(1, Ordering::Relaxed) % FAULT_PERIOD == FAULT_PERIOD - 1
     }
 
-    /// Whoever breaks off is no concern of the gateway.
+    /// Handles one connection. Disconnects are ignored.
     fn serve(&self, mut client: TcpStream) -> Option<()> {
         let request = read_request(&client)?;
         if request.target.contains("stream=true") {
@@ -263,7 +270,7 @@ impl Gateway {
         }
     }
 
-    /// The answer to a write that was not made.
+    /// A success response for a write that was never applied.
     fn fake_write_response(&self, request: &Request) -> Response {
         let index = self.last_index.load(Ordering::Relaxed) + 1;
         let key = request.target.trim_start_matches("/v2/keys");
@@ -272,7 +279,7 @@ impl Gateway {
         self.fake_response(200, &json!({"action": "set", "node": node}))
     }
 
-    /// Passes events on, line by line.
+    /// Relays a watch stream line by line.
     fn relay(&self, request: &Request, mut client: TcpStream) -> Option<()> {
         if self.should_fake_cleared(0) {
             let index = self.last_index.load(Ordering::Relaxed);
@@ -308,7 +315,7 @@ impl Gateway {
         Some(())
     }
 
-    /// A watch is to be broken off, to be told something else when it is opened again.
+    /// Whether to close the watch stream so that the reconnect can be given a false 401.
     fn should_close_watch(&self) -> bool {
         let started = self.last_index.load(Ordering::Relaxed) > 50;
         self.fault == InjectedFault::ClearedForNothing
@@ -316,7 +323,8 @@ impl Gateway {
             && self.opportunities.load(Ordering::Relaxed) == 0
     }
 
-    /// Whether this is the watch that is refused, or the second look by which its client learns why.
+    /// Whether to fake a 401: first for the reopened stream, then for the client's follow-up request that
+    /// reads the error.
     fn should_fake_cleared(&self, step: u64) -> bool {
         let enabled =
             self.fault == InjectedFault::ClearedForNothing && self.last_index.load(Ordering::Relaxed) > 50;
@@ -328,7 +336,7 @@ impl Gateway {
                 .is_ok()
     }
 
-    /// What is told in place of one event.
+    /// The events to send in place of one real event.
     fn corrupt_event(&self, line: &str, held: &mut Option<String>) -> Vec<String> {
         let line = line.to_owned();
         let is_end_marker = line.contains(crate::recorder::END_KEY);
@@ -374,8 +382,8 @@ fn without_a_key(mut response: Response) -> Response {
     response
 }
 
-/// What the check of a recording through a lying gateway says. A busy machine records less in the same time: what a short
-/// recording does not show is looked for in longer ones.
+/// The checker's verdict on a history recorded through a faulty gateway. If it finds nothing, retries with
+/// longer recordings, because a busy machine records fewer operations.
 fn checker_verdict(fault: InjectedFault) -> String {
     let mut found = String::new();
     for times in [1, 4, 16] {
@@ -387,7 +395,7 @@ fn checker_verdict(fault: InjectedFault) -> String {
     found
 }
 
-/// One recording: what was found, or else what was counted.
+/// Records and checks one history. Returns the counts, or the violation as an error.
 fn record_and_check(fault: InjectedFault, recorded_for: Duration) -> Result<String, String> {
     let scratch = Scratch::new();
     let cluster = Cluster::start(&berth(), &scratch, 1, &FAST_ELECTION_FLAGS);

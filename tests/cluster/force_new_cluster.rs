@@ -1,4 +1,4 @@
-//! `--force-new-cluster`: a member goes on alone when the majority of its cluster is lost, and at no other time.
+//! `--force-new-cluster` turns a surviving member into a new single-member cluster, but only if quorum is lost.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -36,7 +36,7 @@ fn names(at: SocketAddr) -> Vec<String> {
         .collect()
 }
 
-/// Writes through all members; the index of the last one, when the survivor has it too.
+/// Writes keys through all members, waits until the survivor has the last one, and returns its index.
 fn fill(cluster: &Cluster, survivor: usize) -> u64 {
     let mut last = 0;
     for number in 0..KEYS {
@@ -58,7 +58,7 @@ fn survivor_keeps_all_acknowledged_writes() {
     let before = cluster_id(cluster.client(2));
     let list = cluster.initial_cluster(2, 2);
 
-    // While the others answer nothing is lost.
+    // The flag is rejected while the other members are still reachable.
     cluster.stop(2);
     cluster.start_joining(2, &list, &[FLAG]);
     let (code, log) = cluster.wait_exit(2);
@@ -81,7 +81,7 @@ fn survivor_keeps_all_acknowledged_writes() {
     let after = cluster_id(alone);
     assert_ne!(after, before);
 
-    // Those of the old cluster are a majority of it, and none of the new one.
+    // The two old members regain quorum in the old cluster and do not affect the new one.
     cluster.restart(0);
     cluster.restart(1);
     until("a write to the old cluster", TIMEOUT, || {
@@ -98,7 +98,7 @@ fn survivor_keeps_all_acknowledged_writes() {
     cluster.mark_removed(0);
     cluster.mark_removed(1);
 
-    // It is as any other: it grows, and a flag that was forgotten throws nobody out.
+    // The new cluster can grow normally, and accidentally leaving the flag set does not evict new members.
     let added = cluster.join(&scratch, 2);
     cluster.wait_voter(added);
     assert_eq!(get(cluster.client(added), "/new").as_deref(), Some("2"));

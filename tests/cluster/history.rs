@@ -1,4 +1,4 @@
-//! What recording clients asked and were told, what watchers at every member saw, and the check of all of it together.
+//! The recorded history of client requests, responses and each member's watch events, and its consistency checker.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,25 +6,25 @@ use berth_checker::{Call, CallResult, NEVER, Op, RegisterValue, Verdict, check};
 
 use crate::replay::{Observation, check_gaps_exceed_history};
 
-/// One request of a recording client. Times are microseconds since the recording began.
+/// A recorded client request. Times are microseconds since the recording started.
 #[derive(Clone, Debug)]
 pub(crate) struct RecordedRequest {
     pub(crate) key: String,
     pub(crate) invoke: u64,
-    /// When the answer came, and what it was; nothing when none came or it told nothing.
+    /// The response's arrival time and result, or `None` if the outcome is unknown.
     pub(crate) outcome: Option<(u64, CallResult)>,
     pub(crate) call: Call,
 }
 
-/// A key that was written with a time to live, and not again.
+/// A key that was written exactly once, with a TTL.
 #[derive(Clone, Debug)]
 pub(crate) struct Lease {
     pub(crate) key: String,
     /// When the write was sent.
     pub(crate) sent: u64,
-    /// Microseconds.
+    /// TTL in microseconds.
     pub(crate) ttl: u64,
-    /// What was written.
+    /// The value written.
     pub(crate) value: u64,
     /// The write was acknowledged.
     pub(crate) acknowledged: bool,
@@ -36,32 +36,32 @@ pub(crate) struct Event {
     pub(crate) index: u64,
     pub(crate) key: String,
     pub(crate) action: String,
-    /// What was written; nothing for a removal.
+    /// The new value, or `None` for a delete.
     pub(crate) value: Option<u64>,
     pub(crate) prev: Option<RegisterValue>,
 }
 
-/// What one watcher saw.
+/// The events that one watcher received.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct WatchLog {
-    /// In the order of arrival, with the time of it.
+    /// Events in arrival order, with arrival times.
     pub(crate) events: Vec<(u64, Event)>,
-    /// Indices that the server said were no longer in its history: first, and the first after them.
+    /// Half-open index ranges that the server reported as cleared from its event history.
     pub(crate) gaps: Vec<(u64, u64)>,
-    /// The member left the cluster before the end. It must have told of everything up to this index, and of nothing after a
-    /// hole; what came later it need not have told.
+    /// Set if the member left the cluster early. It must have delivered all events up to this index; later
+    /// events are optional but must have no gaps.
     pub(crate) left: Option<u64>,
-    /// The watcher wanted to hear of this key only.
+    /// Set if the watch covers only this key.
     pub(crate) only_key: Option<String>,
 }
 
 impl WatchLog {
-    /// The last index that it must have told of, unless it was declared cleared.
+    /// The last index that this watcher must have received, unless it was reported as cleared.
     pub(crate) fn last_required_index(&self) -> u64 {
         let last = self.events.last().map_or(0, |(_, event)| event.index);
         match self.left {
             None => u64::MAX,
-            // Nobody waited for it to hear the farewell.
+            // The test does not wait for single-key watchers to reach the departure marker.
             Some(_) if self.only_key.is_some() => last,
             Some(departure) => departure.max(last),
         }
@@ -72,18 +72,18 @@ impl WatchLog {
     }
 }
 
-/// All of it.
+/// Everything recorded in one test run.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct History {
     pub(crate) requests: Vec<RecordedRequest>,
     pub(crate) leases: Vec<Lease>,
     pub(crate) watch_logs: Vec<WatchLog>,
     pub(crate) observations: Vec<Observation>,
-    /// The index behind which the watchers began, when none of the keys was there.
+    /// The index after which the watches start. None of the keys existed at that point.
     pub(crate) start_index: u64,
 }
 
-/// What was checked, for the test's output.
+/// Statistics of a checked history, for the test output.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counts {
     pub(crate) acknowledged: usize,
@@ -95,14 +95,14 @@ pub(crate) struct Counts {
     pub(crate) left: usize,
     pub(crate) expired: usize,
     pub(crate) undecided: usize,
-    /// Looks at what a member holds, with a quorum or without.
+    /// Number of state observations from quorum and non-quorum reads.
     pub(crate) observations: usize,
 }
 
 pub(crate) type CheckResult<T = ()> = Result<T, String>;
 
 impl History {
-    /// Every rule; the first that does not hold is told.
+    /// Checks all invariants and returns the first violation.
     pub(crate) fn check(&self) -> CheckResult<Counts> {
         let union = self.union()?;
         self.watch_logs.iter().try_for_each(check_gaps_exceed_history)?;
@@ -119,7 +119,7 @@ impl History {
         {
             match check(&self.operations(key, &union)?) {
                 Verdict::Linearizable => (),
-                Verdict::Violation => return Err(format!("the answers about {key} fit no register")),
+                Verdict::Violation => return Err(format!("operations on {key} are not linearizable")),
                 Verdict::Undecided => counts.undecided += 1,
             }
         }
@@ -142,24 +142,27 @@ impl History {
         Ok(counts)
     }
 
-    /// What the keys hold in the end, if it is known.
+    /// The final state of the keys, if known.
     pub(crate) fn final_state(&self) -> CheckResult<Option<BTreeMap<String, RegisterValue>>> {
         self.replay(&self.union()?)
     }
 
-    /// All events by index; every watcher saw the same ones, each once and in order.
+    /// Merges all watchers' events by index, checking that they agree and arrived once and in order.
     fn union(&self) -> CheckResult<BTreeMap<u64, Event>> {
         let mut union: BTreeMap<u64, Event> = BTreeMap::new();
         for (member, watch_log) in self.watch_logs.iter().enumerate() {
             let mut last = 0;
             for (_, event) in &watch_log.events {
                 if event.index <= last {
-                    return Err(format!("member {member} told of {} after {last}", event.index));
+                    return Err(format!(
+                        "member {member} delivered event {} after {last}",
+                        event.index
+                    ));
                 }
                 last = event.index;
                 match union.get(&event.index) {
                     Some(known) if known != event => {
-                        return Err(format!("member {member} told {event:?}, another one {known:?}"));
+                        return Err(format!("member {member} sent {event:?}, another one {known:?}"));
                     }
                     Some(_) => (),
                     None => {
@@ -171,14 +174,16 @@ impl History {
         Ok(union)
     }
 
-    /// Nobody missed an event that was not declared cleared.
+    /// Checks that no watcher missed an event, unless it was reported as cleared.
     fn watches_are_complete(&self, union: &BTreeMap<u64, Event>) -> CheckResult {
         for (member, watch_log) in self.watch_logs.iter().enumerate() {
             let seen: BTreeSet<u64> = watch_log.events.iter().map(|(_, event)| event.index).collect();
             let last_required = watch_log.last_required_index();
             for (_, event) in &watch_log.events {
                 if !watch_log.covers(event) {
-                    return Err(format!("member {member} told {event:?} to one who did not ask"));
+                    return Err(format!(
+                        "member {member} sent {event:?} to a watcher of another key"
+                    ));
                 }
             }
             let required = union.values().filter(|event| watch_log.covers(event));
@@ -191,7 +196,7 @@ impl History {
                     .iter()
                     .any(|(from, to)| (*from..*to).contains(index));
                 if !cleared {
-                    return Err(format!("member {member} never told of event {index}"));
+                    return Err(format!("member {member} never delivered event {index}"));
                 }
             }
         }
@@ -211,13 +216,13 @@ impl History {
                 return Err(format!("an acknowledged write is lost: {request:?}"));
             };
             if (&event.key, event.value, event.prev) != (&request.key, written(request.call), prev) {
-                return Err(format!("acknowledged was {request:?}, told was {event:?}"));
+                return Err(format!("acknowledged was {request:?}, the event was {event:?}"));
             }
         }
         Ok(())
     }
 
-    /// No key with a time to live went early, and each went.
+    /// Checks that every key with a TTL expired, and none early.
     fn check_lease_expiry(&self, union: &BTreeMap<u64, Event>) -> CheckResult<Counts> {
         let mut counts = Counts::default();
         for lease in &self.leases {
@@ -243,7 +248,7 @@ impl History {
         Ok(counts)
     }
 
-    /// The operations on a key. What became of an unanswered write is known from the events: its value is unique.
+    /// The operations on a key. Values are unique, so the events reveal the outcome of a write that got no response.
     fn operations(&self, key: &str, union: &BTreeMap<u64, Event>) -> CheckResult<Vec<Op>> {
         let mut ops = Vec::new();
         let mut open_removals = 0_usize;
@@ -289,9 +294,9 @@ impl History {
             if explained.contains(&event.index) {
                 continue;
             }
-            // Removals that nobody was told of are alike, so any of them may have been this one.
+            // Unacknowledged deletes are indistinguishable, so any of them may have caused this event.
             if event.value.is_some() || open_removals == 0 {
-                return Err(format!("nobody asked for {event:?}"));
+                return Err(format!("no request explains {event:?}"));
             }
             open_removals -= 1;
             ops.push(Op {

@@ -1,4 +1,4 @@
-//! Leaders that are killed, stopped and sent away, under load.
+//! Kills, pauses and gracefully restarts leaders under load.
 
 use std::time::{Duration, Instant};
 
@@ -7,24 +7,22 @@ use berth_harness::{Cluster, Scratch, rounds, until};
 use crate::workload::under_load;
 use crate::{FAST_ELECTION_FLAGS, berth};
 
-/// How often the leader is killed, and with `BERTH_TEST_FULL`.
+/// Number of leader kills; the second value applies with `BERTH_TEST_FULL`.
 const KILLS: usize = 2;
 const FULL_RUN_KILLS: usize = 10;
 
-/// How often a write comes just after the leader is lost, and with `BERTH_TEST_FULL`.
+/// Number of writes sent right after a leader loss; the second value applies with `BERTH_TEST_FULL`.
 const LEADER_LOSSES: usize = 2;
 const FULL_RUN_LEADER_LOSSES: usize = 8;
 
-/// How often the leader is stopped and goes on, and with `BERTH_TEST_FULL`.
+/// Number of times the leader is paused and resumed; the second value applies with `BERTH_TEST_FULL`.
 const PAUSES: usize = 1;
 const FULL_RUN_PAUSES: usize = 3;
 
-/// The longest time without a write while members restart in order: the leadership is handed on, which an idle machine
-/// does in less than a second.
+/// Maximum write outage during a rolling restart. Leadership transfer takes under a second on an idle machine.
 const MAX_RESTART_WRITE_GAP: Duration = Duration::from_secs(10);
 
-/// The longest time without a write after a kill: two of the longest election time-outs of one second, on an
-/// idle machine.
+/// Maximum write outage after a kill. An idle machine needs up to two election timeouts of at most one second each.
 const MAX_WRITE_GAP: Duration = Duration::from_secs(15);
 
 fn wait_for_new_leader(cluster: &Cluster, old_leader: usize) -> usize {
@@ -68,7 +66,7 @@ fn killed_leaders_lose_no_acknowledged_write() {
     assert!(gaps.iter().all(|gap| *gap < MAX_WRITE_GAP), "{gaps:?}");
 }
 
-/// Whether a member still has connections to another one, by its metrics.
+/// Whether a member is still connected to a peer, according to its metrics.
 fn is_connected(cluster: &Cluster, at: usize, id: &str) -> bool {
     let page = cluster.request(at, "GET", "/metrics", "").unwrap().text();
     let mut links = page
@@ -90,7 +88,7 @@ fn writes_not_forwarded_to_dead_leader_go_to_new_leader() {
         until("a lost connection", Duration::from_secs(10), || {
             (!is_connected(&cluster, follower, &id)).then_some(())
         });
-        // The follower may not have looked yet, and still forward to the leader that is gone.
+        // The follower may not have noticed the failure yet and may still try to forward to the dead leader.
         let response = cluster.request(follower, "PUT", &format!("/v2/keys/lost/{round}"), "value=1");
         assert_eq!(response.unwrap().status, 201);
         cluster.restart(leader);
@@ -106,7 +104,7 @@ fn paused_leader_is_replaced_and_becomes_follower_on_resume() {
     let clients = cluster.clients();
     let report = under_load(&clients, || {
         for _ in 0..rounds(PAUSES, FULL_RUN_PAUSES) {
-            // Writes that were on their way to the last leader have been given up by now, and others were made.
+            // Wait until writes in flight to the previous leader have timed out and new ones have succeeded.
             sleep_for(crate::workload::REQUEST_TIMEOUT + Duration::from_millis(500));
             let leader = cluster.leader();
             cluster.pause(leader);
@@ -134,7 +132,7 @@ fn rolling_restart_barely_interrupts_writes() {
     let clients = cluster.clients();
     let mut timestamps = Vec::new();
     let report = under_load(&clients, || {
-        // The leader first and last, so that it hands over.
+        // Restart the leader first, then every member, to force leadership transfers.
         for at in [cluster.leader(), 0, 1, 2] {
             timestamps.push(Instant::now());
             cluster.stop(at);

@@ -1,4 +1,4 @@
-//! A member that was away for longer than the log is kept: it gets an image, and its watchers lose nothing without a word.
+//! A member that falls behind the retained Raft log receives a snapshot, and its watchers never miss events silently.
 
 use std::time::Duration;
 
@@ -7,14 +7,14 @@ use berth_harness::{Cluster, Connection, Response, Scratch, request_within, unti
 use crate::workload::put;
 use crate::{FAST_ELECTION_FLAGS, berth};
 
-/// Longest wait of a watcher whose member is busy with an image, on a busy machine.
+/// Timeout for a watch on a member that is installing a snapshot, allowing for a busy machine.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// More than the entries that are kept behind an image.
+/// Exceeds the number of log entries retained after a snapshot.
 const MISSED_ENTRIES: u64 = 6_400;
 const WRITERS: u64 = 8;
 
-/// Entries of the log: writes of a key, or attempts that change nothing and so are no events.
+/// Fills the Raft log, either with writes or with failing compare-and-swaps, which produce no events.
 fn fill_log(cluster: &Cluster, at: usize, with_events: bool) {
     let target = if with_events {
         "/v2/keys/many?value=x"
@@ -61,7 +61,7 @@ fn lagging_member_gets_snapshot_and_watchers_get_event_or_401() {
     };
     let seen = put(client, "/watched", "first").unwrap();
     std::thread::scope(|scope| {
-        // The history that comes with the image reaches back: the watcher gets the one event that it waits for.
+        // The snapshot's event history covers the watch index, so the watcher gets its event.
         let waiting = scope.spawn(|| watch(seen + 1));
         wait_for_watchers(&cluster, lagging, 1);
         cluster.pause(lagging);
@@ -71,10 +71,11 @@ fn lagging_member_gets_snapshot_and_watchers_get_event_or_401() {
         cluster.wait_healthy(lagging);
         let event = waiting.join().unwrap().json();
         assert_eq!(event["node"]["modifiedIndex"].as_u64(), Some(missed), "{event}");
-        // The leader may have a newer image by the time the first has arrived, and send that as well.
+        // The leader may have a newer snapshot by the time the first arrives, and send that too.
         let before = snapshots_received(&cluster, lagging);
-        assert!(before > 0, "no image was sent");
-        // It does not: the answer, begun long ago, ends without an event, and the next one says why.
+        assert!(before > 0, "no snapshot was sent");
+        // The history no longer covers the watch index: the open response ends without an event, and the next
+        // watch gets error 401.
         let waiting = scope.spawn(move || watch(missed + 1));
         wait_for_watchers(&cluster, lagging, 1);
         cluster.pause(lagging);
@@ -85,7 +86,7 @@ fn lagging_member_gets_snapshot_and_watchers_get_event_or_401() {
         assert_eq!(waiting.join().unwrap().text(), "");
         assert!(
             snapshots_received(&cluster, lagging) > before,
-            "no image was sent"
+            "no snapshot was sent"
         );
         let cleared = watch(missed + 1).json();
         assert_eq!(cleared["errorCode"], 401, "{cleared}");

@@ -1,6 +1,6 @@
-//! Clusters of several members as processes: what was acknowledged stays, whoever is killed, stopped, cut off or late.
-#![allow(clippy::print_stdout, reason = "a test says what it measured")]
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on says so by a panic")]
+//! Multi-process cluster tests: acknowledged writes survive when members are killed, paused, partitioned or lagging.
+#![allow(clippy::print_stdout, reason = "tests print their measurements")]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod bootstrap;
 mod checker_tests;
@@ -42,5 +42,5 @@ fn berth() -> Berth {
     Berth::new(env!("CARGO_BIN_EXE_berth"))
 }
 
-/// Times that make an election short.
+/// Timing flags for fast elections.
 const FAST_ELECTION_FLAGS: [&str; 4] = ["--heartbeat-interval", "50", "--election-timeout", "500"];

@@ -1,4 +1,4 @@
-//! Members that come and go while clients write: nothing that was acknowledged is lost, and who has left says so.
+//! Tests membership changes under write load: no acknowledged write is lost, and a removed member logs its removal.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -18,16 +18,16 @@ fn member_count(cluster: &Cluster, at: usize) -> usize {
     listed["members"].as_array().unwrap().len()
 }
 
-/// A member that has ended after its removal says why, and does not start again.
+/// Checks that a removed member logs why it exits and refuses to restart.
 fn check_removed(cluster: &mut Cluster, at: usize) {
     let (code, log) = cluster.wait_removed(at);
     assert_eq!(code, 1, "{log}");
-    let expected = "this member was removed from the cluster for ever";
+    let expected = "this member was removed from the cluster permanently";
     assert!(log.contains(expected), "{log}");
     cluster.restart(at);
     let (code, log) = cluster.wait_exit(at);
     assert_eq!(code, 1, "{log}");
-    let expected = "was removed from its cluster for ever; to take part again it is added anew";
+    let expected = "was removed from its cluster permanently; to rejoin, add it again";
     assert!(log.contains(expected), "{log}");
 }
 
@@ -36,7 +36,7 @@ fn a_lone_member_grows_to_five_and_shrinks_to_three_under_load() {
     let scratch = Scratch::new();
     let mut cluster = Cluster::start(&berth(), &scratch, 1, &FAST_ELECTION_FLAGS);
     cluster.wait_all_healthy();
-    // Those that stay.
+    // Send load only to members that will not be removed.
     let clients = cluster.clients();
     let report = under_load(&clients, || {
         for size in 2..=5 {
@@ -55,14 +55,14 @@ fn a_lone_member_grows_to_five_and_shrinks_to_three_under_load() {
     });
     println!("{} writes acknowledged", report.acknowledged.len());
     report.check(&cluster);
-    // The one that was alone, and those that joined, come back with what they know now.
+    // Both the founding member and those that joined restart with the current membership.
     for at in 0..3 {
         cluster.stop(at);
         cluster.restart(at);
         cluster.wait_healthy(at);
         assert_eq!(member_count(&cluster, at), 3);
     }
-    // Two of three are enough, so all three have a vote.
+    // Two of three form a quorum, which shows that all three are voters.
     cluster.kill(0);
     until("a write", Duration::from_secs(30), || {
         put(cluster.client(1), "/after", "v")
@@ -85,7 +85,7 @@ fn a_dead_member_is_replaced() {
         let new = cluster.join(&scratch, other);
         cluster.wait_healthy(new);
         cluster.wait_voter(new);
-        // The dead one comes back, and is told.
+        // The dead member restarts and learns that it was removed.
         cluster.restart(dead);
         check_removed(&mut cluster, dead);
     });
@@ -101,7 +101,7 @@ fn the_leader_is_removed_through_itself_and_through_another() {
     let scratch = Scratch::new();
     let mut cluster = Cluster::start(&berth(), &scratch, 4, &FAST_ELECTION_FLAGS);
     cluster.wait_all_healthy();
-    // Writers go on to the next member when one has ended.
+    // Writers fail over to the next member when one exits.
     let clients = cluster.clients();
     let report = under_load(&clients, || {
         for through_itself in [true, false] {
@@ -112,7 +112,7 @@ fn the_leader_is_removed_through_itself_and_through_another() {
             let removed = remove(&cluster, through, leader);
             assert_eq!(removed.status, 204, "{}", removed.text());
             check_removed(&mut cluster, leader);
-            // Those that are left take writes.
+            // The remaining members accept writes.
             for number in 0..20 {
                 until("a write", Duration::from_secs(30), || {
                     put(cluster.client(other), &format!("/left/{number}"), "v")
@@ -134,8 +134,8 @@ fn member_joins_by_snapshot_after_log_compaction() {
     for number in 0..500 {
         put(cluster.client(0), &format!("/k/{number}"), "v").unwrap();
     }
-    // A lone member keeps nothing of the log behind an image.
-    until("an image", Duration::from_secs(30), || {
+    // A single-member cluster retains no log entries behind a snapshot.
+    until("a snapshot", Duration::from_secs(30), || {
         (crate::snapshot_large::snapshots_saved(&cluster, 0) > 0).then_some(())
     });
     let at = cluster.join(&scratch, 0);
@@ -148,7 +148,7 @@ fn member_joins_by_snapshot_after_log_compaction() {
     );
     let listed = cluster.request(at, "GET", "/v2/keys/k", "").unwrap().json();
     assert_eq!(listed["node"]["nodes"].as_array().unwrap().len(), 500);
-    // It knows the members by the image, and after a restart too.
+    // The membership received in the snapshot survives a restart.
     cluster.kill(at);
     cluster.restart(at);
     cluster.wait_healthy(at);
@@ -166,7 +166,7 @@ fn a_member_moves_to_another_address() {
     let id = cluster.id(through, at);
     let body = format!("{{\"peerURLs\":[\"http://{peer}\"]}}");
     let target = format!("/v2/members/{id}");
-    // The same again is the same again.
+    // The update is idempotent.
     for _ in 0..2 {
         let updated = cluster.request_json(through, "PUT", &target, &body);
         assert_eq!((updated.status, updated.text().as_str()), (204, ""));
@@ -180,7 +180,7 @@ fn a_member_moves_to_another_address() {
     let shown = shown.iter().find(|member| member["id"] == id.as_str()).unwrap();
     assert_eq!(shown["peerURLs"][0], format!("http://{peer}"));
     assert_eq!(shown["name"], cluster.members()[at].name.as_str());
-    // The others reach it there: with another one away its vote is needed.
+    // Prove that the new address is reachable: with another member down, quorum needs the moved one.
     cluster.kill(through);
     until("a write", Duration::from_secs(30), || {
         put(cluster.client(at), "/moved", "v")
@@ -197,7 +197,7 @@ fn member_removed_during_startup_learns_of_its_removal() {
     let added = cluster.request_json(0, "POST", "/v2/members", &body).json();
     let list = cluster.initial_cluster(0, at);
     cluster.start_joining(at, &list, &[]);
-    // It may know of itself already, or not yet.
+    // The new member may or may not have applied its own addition yet.
     until("a data directory", Duration::from_secs(30), || {
         cluster.members()[at].data.join("member").exists().then_some(())
     });
@@ -213,7 +213,7 @@ fn learner_status_appears_only_in_berth_specific_output() {
     let mut cluster = Cluster::start(&berth(), &scratch, 2, &FAST_ELECTION_FLAGS);
     cluster.wait_all_healthy();
     let leader = cluster.leader();
-    // It never starts, so that it never has a vote.
+    // The member is never started, so it stays a learner.
     let at = cluster.prepare(&scratch);
     let peer = cluster.members()[at].peer;
     let body = format!("{{\"peerURLs\":[\"http://{peer}\"]}}");

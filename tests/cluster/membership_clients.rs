@@ -1,4 +1,5 @@
-//! Members added, moved, removed and made to lead by people: with Debian's etcdctl, with berth under that name, and with berth.
+//! Tests adding, updating and removing members and transferring leadership, with Debian's etcdctl, berth
+//! invoked as `etcdctl`, and berth.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::symlink;
@@ -12,7 +13,7 @@ use crate::{FAST_ELECTION_FLAGS, berth};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// One of the two programs with the same words.
+/// An etcdctl implementation: Debian's or berth's.
 struct Ctl {
     program: PathBuf,
     url: String,
@@ -22,7 +23,7 @@ impl Ctl {
     fn run(&self, args: &[&str]) -> CommandOutput {
         let mut command = Command::new(&self.program);
         command
-            // On a busy machine an answer may take longer than the two seconds that etcdctl waits.
+            // On a busy machine a response may exceed etcdctl's default 2 s timeout.
             .args([
                 "--endpoints",
                 &self.url,
@@ -48,7 +49,7 @@ fn berth_symlink(scratch: &Scratch, name: &str) -> PathBuf {
     link
 }
 
-/// What `member add` says, with what differs between two runs taken out; and the settings in it.
+/// Parses `member add` output into normalized text, the member ID and the printed environment variables.
 fn parse_member_add(output: &str, name: &str, url: &str) -> (String, String, BTreeMap<String, String>) {
     let (first, rest) = output.split_once('\n').unwrap();
     let id = first.split_whitespace().nth(6).unwrap_or_default().to_owned();
@@ -63,7 +64,7 @@ fn parse_member_add(output: &str, name: &str, url: &str) -> (String, String, BTr
     (plain, id, settings.collect())
 }
 
-/// Starts a member under etcd's name as etcd's documents say: the settings printed, in the environment.
+/// Starts berth as `etcd` with the environment variables printed by `member add`, as etcd's documentation describes.
 fn start_as_etcd(scratch: &Scratch, etcd: &Path, peer: &str, settings: &BTreeMap<String, String>) -> Process {
     let client = format!("http://127.0.0.1:{}", free_port());
     let name = &settings["ETCD_NAME"];
@@ -117,7 +118,7 @@ fn member_commands_match_debian_etcdctl_output() {
             let listed = real.ok(&["member", "list"]);
             listed.contains(&format!("name={name} ")).then_some(())
         });
-        // The list of the cluster has one member more in the second run.
+        // Skip the `ETCD_INITIAL_CLUSTER` line, which has one more member in the second run.
         outputs.push(
             plain
                 .lines()
@@ -137,7 +138,7 @@ fn member_commands_match_debian_etcdctl_output() {
         (first, first_peer, mut first_process),
         (second, _, mut second_process),
     ] = <[_; 2]>::try_from(members).unwrap();
-    // The same address again, through both; then one that is taken.
+    // With both clients, update to the unchanged peer URL, then add a URL that is already in use.
     for ctl in [&real, &ours] {
         let updated = ctl.ok(&["member", "update", &first, &first_peer]);
         assert_eq!(updated, format!("Updated member with ID {first} in cluster"));
@@ -154,14 +155,14 @@ fn member_commands_match_debian_etcdctl_output() {
         let removed = ctl.ok(&["member", "remove", id]);
         assert_eq!(removed, format!("Removed member {id} from cluster"));
         assert_eq!(process.wait(TIMEOUT).code(), Some(1));
-        assert!(process.output().contains("removed from the cluster for ever"));
+        assert!(process.output().contains("removed from the cluster permanently"));
     }
     let again = |ctl: &Ctl| {
         let refused = ctl.run(&["member", "remove", &first]);
         (refused.code, refused.stdout, refused.stderr)
     };
     assert_eq!(again(&real), again(&ours));
-    // The one that is left goes on alone.
+    // The last remaining member still accepts writes.
     assert_eq!(real.ok(&["set", "/k", "v"]), "v");
 }
 
@@ -192,7 +193,7 @@ fn move_leader_transfers_leadership() {
     );
 }
 
-/// Patroni and etcd's own proxy ask the port for members who they are.
+/// Patroni and etcd's proxy fetch the member list from the peer port.
 #[test]
 fn peer_port_serves_member_list() {
     let scratch = Scratch::new();

@@ -1,4 +1,5 @@
-//! Changes of the membership that are refused, in etcd's words, and members whose flags do not fit the cluster.
+//! Invalid membership changes are rejected with etcd's error messages, and members whose flags do not match
+//! the cluster fail to start.
 
 use std::time::Duration;
 
@@ -92,10 +93,10 @@ fn removal_that_breaks_quorum_is_rejected_and_removed_id_returns_410() {
         |cluster: &Cluster| cluster.log(leader).matches("cannot reach a member").count();
     let before = unreachable_warnings(&cluster);
     cluster.kill(dead);
-    until("a member that is missed", Duration::from_secs(20), || {
+    until("the unreachable-member warning", Duration::from_secs(20), || {
         (unreachable_warnings(&cluster) > before).then_some(())
     });
-    // One of the two that are left would not be a majority of the two that would be members.
+    // Removing a live member would leave one live member out of two, which is not a quorum.
     let target = format!("/v2/members/{other_id}");
     let refused = cluster.request_json(leader, "DELETE", &target, "");
     let internal = r#"{"message":"Internal Server Error"}"#;
@@ -165,9 +166,9 @@ fn join_flags_that_mismatch_the_cluster_are_rejected() {
         &mut cluster,
         &format!("{listed},{own}"),
         &["--initial-cluster-token", "t2"],
-        "--initial-cluster-token: the cluster was formed with another one",
+        "--initial-cluster-token: the cluster was bootstrapped with a token other than",
     );
-    // What fits is taken, but not twice.
+    // Correct flags are accepted, but the member cannot join again with an empty data directory.
     let list = format!("{listed},{own}");
     cluster.start_joining(at, &list, &[]);
     cluster.wait_voter(at);
@@ -182,7 +183,7 @@ fn join_flags_that_mismatch_the_cluster_are_rejected() {
     );
 }
 
-/// Requests that change nothing, to Debian's etcd and to a member: method, path, type and document.
+/// Invalid requests sent to both Debian's etcd and Berth: method, path, content type and body.
 const INVALID_REQUESTS: [(&str, &str, &str, &str); 34] = [
     ("POST", "", "application/json", ""),
     ("POST", "", "application/json", "{"),

@@ -1,4 +1,4 @@
-//! `/metrics` and `/health` of a cluster: what operators' dashboards and checks go by, and that it is true.
+//! Checks that a cluster's `/metrics` and `/health`, which dashboards and probes rely on, are accurate.
 
 use std::time::Duration;
 
@@ -12,14 +12,14 @@ fn scrape(cluster: &Cluster, at: usize) -> String {
     cluster.request(at, "GET", "/metrics", "").unwrap().text()
 }
 
-/// The value of the first sample that begins so.
+/// The value of the first metric line with this prefix.
 fn value(page: &str, sample: &str) -> f64 {
     let line = page.lines().find(|line| line.starts_with(sample));
     let line = line.unwrap_or_else(|| panic!("no {sample} in:\n{page}"));
     line.rsplit(' ').next().unwrap().parse().unwrap()
 }
 
-/// What a leader of three tells at least after some writes.
+/// Minimum metric values on the leader of a three-member cluster after some writes.
 const MIN_METRIC_VALUES: [(&str, f64); 21] = [
     ("etcd_server_has_leader ", 1.0),
     ("etcd_server_is_leader ", 1.0),
@@ -58,7 +58,7 @@ fn exports_raft_disk_and_peer_metrics_and_accurate_health() {
     for (sample, min) in MIN_METRIC_VALUES {
         assert!(value(&metrics, sample) >= min, "{sample} in:\n{metrics}");
     }
-    // Each is described once.
+    // Each metric has exactly one `# TYPE` line.
     let mut names: Vec<&str> = metrics
         .lines()
         .filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next())
@@ -91,7 +91,7 @@ fn exports_raft_disk_and_peer_metrics_and_accurate_health() {
         );
         (value(&metrics, "etcd_server_has_leader ") < 1.0).then_some(())
     });
-    until("nobody is reached", TIMEOUT, || {
+    until("no active peers", TIMEOUT, || {
         let metrics = scrape(&cluster, leader);
         let mut active = metrics
             .lines()

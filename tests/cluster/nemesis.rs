@@ -1,4 +1,5 @@
-//! Faults in a seeded order on hosts that are network namespaces, under clients that record; and the check of the record.
+//! Injects a seeded random sequence of faults while clients record a history, then checks it. Hosts are
+//! network namespaces.
 
 use std::time::{Duration, Instant};
 
@@ -8,9 +9,9 @@ use berth_harness::{Cluster, Lan, Scratch, need_root, rounds, until};
 use crate::recorder::{check, record_history};
 use crate::{FAST_ELECTION_FLAGS, berth};
 
-/// How long a fault lasts at least, in milliseconds, and how much longer at most.
+/// Fault duration in milliseconds: the minimum and the maximum random addition.
 const FAULT_DURATION_MS: (u64, u64) = (300, 1_700);
-/// The time between faults, in milliseconds, at most.
+/// Maximum time between faults, in milliseconds.
 pub(crate) const MAX_FAULT_INTERVAL_MS: u64 = 600;
 
 pub(crate) fn sleep_ms(milliseconds: u64) {
@@ -19,12 +20,12 @@ pub(crate) fn sleep_ms(milliseconds: u64) {
     until("a moment", limit, || (Instant::now() >= end).then_some(()));
 }
 
-/// One of them.
+/// Picks a random element.
 pub(crate) fn pick<T: Copy>(prng: &mut Prng, among: &[T]) -> T {
     among[usize::try_from(prng.below(among.len() as u64)).unwrap()]
 }
 
-/// All of them, one after the other.
+/// Performs a rolling restart.
 fn restart_all(cluster: &mut Cluster, present: &[usize]) -> &'static str {
     for at in present {
         cluster.stop(*at);
@@ -34,7 +35,7 @@ fn restart_all(cluster: &mut Cluster, present: &[usize]) -> &'static str {
     "rolling restart"
 }
 
-/// One fault of those members that have not left, and its end. `hosts` tells where each stands.
+/// Injects one random fault into the current members, then heals it. `hosts` maps each member to its host.
 pub(crate) fn inject_random_fault(
     cluster: &mut Cluster,
     lan: &Lan,
@@ -43,7 +44,7 @@ pub(crate) fn inject_random_fault(
 ) -> &'static str {
     let present = cluster.current_members();
     let host = |at: usize| hosts[at];
-    // Every other fault meets the leader.
+    // Target the leader half of the time.
     let victim = match cluster.current_leader().filter(|_| prng.coin()) {
         Some(leader) => leader,
         None => pick(prng, &present),
@@ -59,7 +60,7 @@ pub(crate) fn inject_random_fault(
             "kill"
         }
         1 => {
-            // A majority at once.
+            // Kill a majority at once.
             let further = others.iter().copied().take(present.len() / 2);
             let majority: Vec<usize> = further.chain([victim]).collect();
             majority.iter().for_each(|at| cluster.kill(*at));
@@ -134,7 +135,7 @@ fn run_nemesis(size: u8, seed: u64, time: Duration) {
     });
 }
 
-/// Another length of the runs in seconds, and another seed, for those who have the time.
+/// Reads a number from the environment, to override the run duration or the seed.
 pub(crate) fn env_or(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().expect(name))
 }

@@ -1,4 +1,4 @@
-//! Cut networks: symmetric and one-way, between hosts that are network namespaces of the test's own.
+//! Tests symmetric and one-way network partitions. Hosts are network namespaces.
 
 use std::time::Duration;
 
@@ -19,13 +19,13 @@ fn partitioned_leader_is_replaced_without_losing_writes() {
         cluster.wait_all_healthy();
         let clients = cluster.clients();
         let report = under_load(&clients, || {
-            // Cut off altogether.
+            // Isolate the leader completely.
             let leader = cluster.leader();
             lan.isolate(host_of(leader));
             wait_until_replaced(&cluster, leader);
             lan.heal();
             cluster.wait_all_healthy();
-            // Its words arrive, and it hears nobody.
+            // One-way partition: the leader can send but not receive.
             let leader = cluster.leader();
             for other in (0..3).filter(|other| *other != leader) {
                 lan.cut_link(host_of(other), host_of(leader));
@@ -33,7 +33,7 @@ fn partitioned_leader_is_replaced_without_losing_writes() {
             wait_until_replaced(&cluster, leader);
             lan.heal();
             cluster.wait_all_healthy();
-            // Two members do not see each other; both see the third.
+            // Partial partition: two members cannot reach each other, but both reach the third.
             let leader = cluster.leader();
             lan.cut_link(host_of(leader), host_of((leader + 1) % 3));
             lan.cut_link(host_of((leader + 1) % 3), host_of(leader));
@@ -48,11 +48,11 @@ fn partitioned_leader_is_replaced_without_losing_writes() {
     });
 }
 
-/// Of what the leader sends, so many in a hundred packets get lost, for so long if nobody asks for more.
+/// Percentage of the leader's outgoing packets that are dropped, and the default duration of the loss.
 const PACKET_LOSS_PERCENT: u8 = 30;
 const LOSSY_SECONDS: u64 = 4;
 const FULL_RUN_LOSSY_SECONDS: u64 = 8;
-/// Writes acknowledged in that time, at least: TCP repeats what is lost, and a leader that is hardly heard is replaced.
+/// Minimum writes acknowledged during packet loss: TCP retransmits, and a barely reachable leader is replaced.
 const MIN_WRITES: usize = 100;
 const FULL_RUN_MIN_WRITES: usize = 200;
 
@@ -90,12 +90,12 @@ fn host_of(member: usize) -> u8 {
     u8::try_from(member).unwrap()
 }
 
-/// Waits until another member leads and this one knows that it does not.
+/// Waits until another member is leader and the old leader has stepped down.
 fn wait_until_replaced(cluster: &Cluster, leader: usize) {
     until("another leader", Duration::from_secs(30), || {
         cluster.current_leader().filter(|now| *now != leader)
     });
-    until("the end of the old one", Duration::from_secs(20), || {
+    until("the old leader to step down", Duration::from_secs(20), || {
         (cluster.stats(leader)?["state"] != "StateLeader").then_some(())
     });
 }

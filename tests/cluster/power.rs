@@ -1,4 +1,4 @@
-//! Disks: power cuts, where every member has a disk of its own that forgets what was not synced, and a full one.
+//! Disk faults: power cuts, in which each member's disk loses unsynced data, I/O stalls and full disks.
 
 use std::io::Write as _;
 use std::time::{Duration, Instant};
@@ -10,12 +10,12 @@ use crate::nemesis::sleep_ms;
 use crate::recorder::{PROBE_KEY, check, record_history};
 use crate::{FAST_ELECTION_FLAGS, berth};
 
-/// Power cuts of the whole cluster at once, and of one member.
+/// Number of power cuts, alternating between the whole cluster and one member.
 const POWER_CUTS: usize = 2;
 const FULL_RUN_POWER_CUTS: usize = 5;
 const DISK_SIZE: u64 = 256;
 
-/// A disk for the data of each of three members.
+/// Creates a data disk for each of the three members.
 fn disks(scratch: &Scratch) -> Vec<Disk> {
     let disk = |at| {
         let (disk_dir, data) = (format!("disk{at}"), format!("m{at}"));
@@ -53,10 +53,10 @@ fn power_cuts_lose_nothing_that_was_acknowledged() {
     drop(cluster);
 }
 
-/// How long a disk stands still, and how long it works in between, in milliseconds, at most.
+/// Maximum duration of a disk stall, and maximum time between stalls, in milliseconds.
 const MAX_STALL_MS: u64 = 900;
 const MAX_STALL_INTERVAL_MS: u64 = 300;
-/// The longest stall: the disk of one member does not keep the others from writing.
+/// Time within which the other members must accept a write while one member's disk is stalled.
 const LONG_STALL_MS: u64 = 4_000;
 const STALLS: usize = 2;
 const FULL_RUN_STALLS: usize = 8;
@@ -85,14 +85,11 @@ fn disk_stalls_lose_nothing_and_do_not_block_other_members() {
         disks[leader].freeze();
         let started = Instant::now();
         until(
-            "a write although a disk stands still",
+            "a write while a disk is stalled",
             Duration::from_millis(LONG_STALL_MS),
             || crate::workload::put(cluster.client((leader + 1) % 3), PROBE_KEY, "1"),
         );
-        println!(
-            "a write beside a disk that stands still took {:?}",
-            started.elapsed()
-        );
+        println!("a write during a disk stall took {:?}", started.elapsed());
         sleep_ms(MAX_STALL_MS);
         disks[leader].unfreeze();
         cluster.wait_all_healthy();
@@ -150,14 +147,14 @@ fn a_follower_whose_disk_is_full_stays_and_catches_up() {
             response.ok().filter(|response| response.status < 300)
         });
     };
-    // More than the two segments that it has.
+    // Write more than fits in the follower's two existing WAL segments.
     let large = format!("value={}", "x".repeat(1 << 20));
     (0..36).for_each(|_| put(leader, &large));
     let read = request(clients[full], "GET", "/v2/keys/large?quorum=true", &[], b"").unwrap();
     assert!(read.status >= 500, "{}", read.status);
     let refused = request(clients[full], "PUT", "/v2/keys/small", &form, b"value=x").unwrap();
     assert_eq!(refused.status, 503);
-    // A write that waits for room would end the process after ten seconds.
+    // No WAL write may be blocked waiting for space: that would terminate the process after ten seconds.
     let metrics = request(clients[full], "GET", "/metrics", &[], b"").unwrap();
     let metrics = String::from_utf8(metrics.body).unwrap();
     assert!(
@@ -168,7 +165,7 @@ fn a_follower_whose_disk_is_full_stays_and_catches_up() {
     put(full, "value=small");
 }
 
-/// Seconds that the leader is looked at while all disks are full: it changed every second once.
+/// Seconds for which the leader must stay the same while all disks are full.
 const STABLE_LEADER_SECS: u64 = 3;
 const FULL_RUN_STABLE_LEADER_SECS: u64 = 6;
 
@@ -188,10 +185,10 @@ fn leader_stays_and_reads_work_when_all_disks_are_full() {
     assert_eq!(send(0, "PUT", "/kept", "value=1&ttl=600").status, 201);
     let fillers: Vec<_> = disks.iter().map(Disk::fill).collect();
     until("a leader that stays", Duration::from_secs(30), || {
-        let stays = |at| cluster.log(at).contains("no other member has room");
+        let stays = |at| cluster.log(at).contains("no other member has space");
         (0..3).any(stays).then_some(())
     });
-    // Only now: a follower passes writes on until it has heard that this leader has no room either.
+    // Check only now: followers keep forwarding writes until they learn that this leader's disk is full too.
     for at in 0..3 {
         until("a refused write", Duration::from_secs(30), || {
             let refused = send(at, "PUT", "/new", "value=1");
@@ -219,12 +216,12 @@ fn leader_stays_and_reads_work_when_all_disks_are_full() {
                 .then_some(())
         },
     );
-    assert_eq!(term(), first, "another one leads");
-    // Room at one member that does not lead is enough: it is asked to.
+    assert_eq!(term(), first, "the leader changed");
+    // Free space on one follower is enough: leadership is transferred to it.
     let leader = cluster.leader();
     std::fs::remove_file(&fillers[(leader + 1) % 3]).unwrap();
     until(
-        "a write with one disk that has room",
+        "a write with one disk that has free space",
         Duration::from_secs(30),
         || {
             crate::workload::put(clients[leader], "/new", "1")

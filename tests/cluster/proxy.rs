@@ -1,4 +1,4 @@
-//! `berth proxy` and `etcd --proxy`: a gateway in front of three members, of which some end.
+//! Tests `berth proxy` and `etcd --proxy`: a gateway in front of three members, some of which fail.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{SocketAddr, TcpListener};
@@ -33,7 +33,7 @@ fn endpoints(at: SocketAddr) -> Option<Vec<String>> {
     Some(urls)
 }
 
-/// A gateway to these members, which looks at their list often.
+/// Starts a gateway to these members, with a short member list refresh interval.
 fn gateway(scratch: &Scratch, endpoints: &str, more: &[&str]) -> (Process, SocketAddr) {
     let at = local(free_port());
     let mut command = berth().command(&["proxy", "--endpoints", endpoints]);
@@ -72,7 +72,7 @@ fn gateway_discovers_members_streams_watches_and_fails_over() {
         (missing.status, missing.json()["errorCode"].as_u64()),
         (404, Some(100))
     );
-    // The head of a watch comes before its first event.
+    // A watch's response headers arrive before its first event.
     let mut stream = Stream::open(at, "/v2/keys/w?wait=true&stream=true&recursive=true");
     assert_eq!(stream.head.status, 200);
     for value in ["a", "b"] {
@@ -83,7 +83,7 @@ fn gateway_discovers_members_streams_watches_and_fails_over() {
     drop(stream);
     for victim in [1, 0] {
         cluster.kill(victim);
-        // Reads go on at once: a member that is gone is passed over.
+        // Reads succeed immediately, because the gateway skips the dead member.
         let read = request(at, "GET", "/v2/keys/k", &[], b"").unwrap();
         assert_eq!(read.json()["node"]["value"], "1", "{}", read.text());
         if victim == 1 {
@@ -93,7 +93,7 @@ fn gateway_discovers_members_streams_watches_and_fails_over() {
         }
     }
     cluster.kill(2);
-    until("nobody to be tried", TIMEOUT, || {
+    until("all endpoints to be marked as failed", TIMEOUT, || {
         let response = request(at, "GET", "/v2/keys/k", &[], b"").unwrap();
         let message = response.json()["message"].as_str()?.to_owned();
         match response.status {
@@ -122,7 +122,7 @@ fn gateway_discovers_members_streams_watches_and_fails_over() {
     assert!(process.stop().success());
 }
 
-/// A member that shows what it is sent, and answers with this.
+/// A mock member that reports each request's headers on a channel and sends a fixed response.
 fn upstream(response: &'static str) -> (SocketAddr, mpsc::Receiver<Vec<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let at = listener.local_addr().unwrap();
@@ -135,7 +135,7 @@ fn upstream(response: &'static str) -> (SocketAddr, mpsc::Receiver<Vec<String>>)
                 .map_while(Result::ok)
                 .take_while(|line| !line.is_empty())
                 .collect();
-            // Looks at the list of members are no business of the test.
+            // Ignore the gateway's member list refreshes.
             if !head.is_empty() && !head[0].contains("/v2/members") && sender.send(head).is_err() {
                 return;
             }
@@ -190,7 +190,7 @@ fn write_with_unknown_outcome_is_not_retried() {
     };
     let writes: [&dyn Fn(SocketAddr) -> Response; 2] = [&|at| put(at, "/k", "value=1"), &transact];
     for write in writes {
-        // Both take the request, and hang up without a word.
+        // Both members read the request and close the connection without responding.
         let ((one, seen_one), (two, seen_two)) = (upstream(""), upstream(""));
         let (_process, at) = gateway(&scratch, &format!("http://{one},http://{two}"), &[]);
         let response = write(at);
@@ -260,7 +260,7 @@ fn etcds_proxy_finds_members_by_their_peer_urls_and_remembers_them() {
         Process::start(&mut command, &scratch.join("etcd.log"))
     };
     let first = ["--proxy", "on", "--initial-cluster", &list];
-    // What was found counts at the next start, with other flags or none.
+    // The saved member list is used on restart, whatever the flags.
     for args in [
         &first[..],
         &["--proxy", "on", "--initial-cluster", "x=http://127.0.0.1:1"],

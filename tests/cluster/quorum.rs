@@ -1,4 +1,5 @@
-//! One member of three: reads go on, writes are told in time that nobody can know, and all is well when the others are back.
+//! Quorum loss with one of three members left: reads work, writes time out with an unknown outcome, and the
+//! cluster recovers when the others return.
 
 use std::time::{Duration, Instant};
 
@@ -33,7 +34,7 @@ fn without_quorum_reads_work_and_writes_time_out() {
             response.text()
         );
     }
-    // Twice 5 s and two election time-outs.
+    // Two requests, each timing out after 5 s plus two election timeouts.
     assert!(
         started.elapsed() < Duration::from_secs(16),
         "{:?}",
@@ -47,7 +48,7 @@ fn without_quorum_reads_work_and_writes_time_out() {
     cluster.restart(others[0]);
     cluster.wait_healthy(leader);
     cluster.wait_healthy(others[0]);
-    // The refused write may have been made or not; the next one is.
+    // The timed-out write may or may not have been applied; the next write must succeed.
     put(cluster.client(others[0]), "/k", "3").unwrap();
     let read = cluster
         .request(leader, "GET", "/v2/keys/k?quorum=true", "")
@@ -60,7 +61,7 @@ fn without_quorum_reads_work_and_writes_time_out() {
 #[test]
 fn peer_messages_are_handled_without_waiting_for_a_tick() {
     let scratch = Scratch::new();
-    // Slow ticks, so that whatever waits for one is seen.
+    // Slow Raft ticks make any wait for a tick measurable.
     let slow = ["--heartbeat-interval", "400", "--election-timeout", "4000"];
     let cluster = Cluster::start(&berth(), &scratch, 3, &slow);
     cluster.wait_all_healthy();
@@ -76,7 +77,7 @@ fn peer_messages_are_handled_without_waiting_for_a_tick() {
         }
     }
     println!("400 quorum reads through followers took {:?}", started.elapsed());
-    // With one in four left lying it was 20 s.
+    // If one message in four waited for a tick, this would take 20 s.
     assert!(
         started.elapsed() < Duration::from_secs(10),
         "{:?}",

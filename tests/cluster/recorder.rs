@@ -1,5 +1,5 @@
-//! Clients that go from member to member and write down what they asked and were told, and a watcher of each member; members
-//! may join and leave meanwhile.
+//! Records a history with clients that fail over between members and a watcher on each member. Members may
+//! join and leave during the recording.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -17,40 +17,40 @@ use crate::history::{Counts, History, Lease, RecordedRequest, WatchLog};
 use crate::replay::{Observation, collect_keys};
 use crate::watcher::{follow, poll};
 
-/// Clients that write and read the same few keys.
+/// Number of concurrent clients sharing the same keys.
 const CLIENTS: u64 = 5;
-/// The keys.
+/// Number of shared keys.
 const KEYS: u64 = 5;
-/// Time to live of the leases, in seconds: longer than an election, so that some expire during faults and some later.
+/// Lease TTL in seconds. Longer than an election, so that some leases expire during faults and some after.
 const TTL: u64 = 2;
-/// How long a client waits for an answer before it goes on with another member; some answers get lost on purpose.
+/// Request timeout, after which a client switches to another member. Injected faults drop some responses.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// The least time between two requests of a client: the history of events is bounded, and watchers must keep up.
+/// Minimum interval between a client's requests, so that watchers keep up with the limited event history.
 pub(crate) const REQUEST_INTERVAL: Duration = Duration::from_millis(4);
-/// The least time between two leases.
+/// Minimum interval between writes of keys with a TTL.
 const LEASE_INTERVAL: Duration = Duration::from_millis(150);
-/// How long everything may take to settle after the faults.
+/// Timeout for the cluster to recover after the faults.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long leases may go on when all members are well again: their time to live, half a second to notice, and the rest
-/// for a busy machine.
+/// Timeout for all leases to expire after recovery: the TTL, half a second for detection, and a margin for a
+/// busy machine.
 const LEASE_EXPIRY_TIMEOUT: Duration = Duration::from_secs(TTL + 10);
 
 const FORM: [(&str, &str); 1] = [("Content-Type", "application/x-www-form-urlencoded")];
 pub(crate) const BEGIN_KEY: &str = "/h/begin";
 pub(crate) const END_KEY: &str = "/h/end";
-/// Up to here an index may be one of those that the forming of five members takes, as in etcd: two each, and one more.
+/// Highest index that bootstrapping five members can consume. As in etcd, that is two per member plus one.
 const MAX_BOOTSTRAP_INDEX: u64 = 11;
-/// How long after the last event of all every watcher must have been told of it.
+/// Timeout for the final event to reach every watcher.
 const LAST_EVENT_TIMEOUT: Duration = Duration::from_secs(20);
-/// Written before a member leaves: its watcher has to see it.
+/// Marker key written before a member leaves. That member's watcher must receive it.
 pub(crate) const DEPARTURE_KEY: &str = "/h/farewell";
-/// One of the keys that clients ask for, of which a second watcher of each member asks for one event after the other.
+/// The shared key that a second watcher on each member long-polls, one event at a time.
 pub(crate) const POLLED_KEY: &str = "/h/0";
-/// Values from here on are written to it when nobody else writes any more.
+/// Values from this one up are the final writes to the polled key, made after all clients have stopped.
 pub(crate) const MIN_FINAL_VALUE: u64 = 1_000_000_000_000;
-/// Written by whoever makes faults, to see whether it can be.
+/// Key that fault injection code writes to probe whether the cluster accepts writes.
 pub(crate) const PROBE_KEY: &str = "/h/mark";
-/// The least time between two looks at what the members hold.
+/// Minimum interval between reads that sample the members' state.
 const OBSERVE_INTERVAL: Duration = Duration::from_millis(15);
 
 #[derive(Clone, Copy)]
@@ -62,7 +62,7 @@ impl Clock {
     }
 }
 
-/// Waits for the next moment of a steady pace.
+/// Sleeps so that calls are `interval` apart.
 fn throttle(next: &mut Instant, interval: Duration) {
     let now = Instant::now();
     if *next > now {
@@ -78,7 +78,7 @@ pub(crate) fn cell(node: &Value) -> Option<RegisterValue> {
     })
 }
 
-/// What an answer tells; nothing when the outcome is unknown.
+/// Parses a response into an operation result, or `None` if the outcome is unknown.
 fn parsed_response(call: Call, response: &Response) -> Option<CallResult> {
     match response.status {
         200 | 201 => {
@@ -99,7 +99,7 @@ fn parsed_response(call: Call, response: &Response) -> Option<CallResult> {
     }
 }
 
-/// What a member showed of one key, or of all.
+/// Parses a read of one key or all keys into an observation.
 fn parse_observation(
     response: &Response,
     invoke: u64,
@@ -121,7 +121,7 @@ fn parse_observation(
     })
 }
 
-/// Looks at one key or at all, with a quorum or without, at one member after the other, until told to stop.
+/// Until stopped, reads one key or all keys from each member in turn, with or without quorum.
 fn run_observer(recording: &Recording, mut prng: Prng) -> Vec<Observation> {
     let mut observations = Vec::new();
     let mut next = Instant::now();
@@ -147,7 +147,7 @@ fn run_observer(recording: &Recording, mut prng: Prng) -> Vec<Observation> {
     observations
 }
 
-/// The request of a call: method, target, body.
+/// The HTTP method, target and body for an operation.
 fn request_of(key: &str, call: Call) -> (&'static str, String, String) {
     let target = format!("/v2/keys{key}");
     let condition = |compare| match compare {
@@ -162,7 +162,7 @@ fn request_of(key: &str, call: Call) -> (&'static str, String, String) {
         Call::Swap { value, prev } => ("PUT", target, format!("value={value}&{}", condition(prev))),
         Call::Delete => ("DELETE", target, String::new()),
         Call::CompareDelete(prev) => ("DELETE", format!("{target}?{}", condition(prev)), String::new()),
-        Call::Expire => unreachable!("nobody asks for it"),
+        Call::Expire => unreachable!("expiry is not a client request"),
     }
 }
 
@@ -189,24 +189,24 @@ fn random_call(prng: &mut Prng, value: u64, known: Option<RegisterValue>) -> Cal
 /// A watcher of a member.
 struct Watcher {
     address: SocketAddr,
-    /// The index that it waits for.
+    /// The next index that the watcher expects.
     next: Arc<AtomicU64>,
-    /// The last index that its member must tell of, once the member has left.
+    /// Set once the member has left: the last index that it must have delivered.
     left: Arc<Mutex<Option<u64>>>,
     thread: JoinHandle<WatchLog>,
     poller: JoinHandle<WatchLog>,
 }
 
-/// What goes on while faults are made, and who takes part in it.
+/// Shared state of a running recording: its clients, watchers and stop flags.
 pub(crate) struct Recording {
     pub(crate) clock: Clock,
-    /// The index that watchers begin behind, those of members that join later too.
+    /// The index after which all watches start, including those on members that join later.
     start_index: u64,
     clients: Mutex<Vec<SocketAddr>>,
     watchers: Mutex<Vec<Watcher>>,
     stop: AtomicBool,
     pub(crate) aborted: AtomicBool,
-    /// The clients send few requests, while a test only waits for a timeout.
+    /// Throttles the clients while a test is only waiting for a timeout.
     pub(crate) is_slow: AtomicBool,
 }
 
@@ -222,7 +222,7 @@ impl Recording {
         self.stop.load(Ordering::Relaxed)
     }
 
-    /// A member takes part: clients ask it, and a watcher follows it from the beginning of the recording.
+    /// Adds a member: clients start using it, and a watcher replays its events from the start of the recording.
     pub(crate) fn add_member(self: &Arc<Self>, address: SocketAddr) {
         let (next, left) = (Arc::new(AtomicU64::new(self.start_index + 1)), Arc::default());
         let thread = {
@@ -243,9 +243,10 @@ impl Recording {
         self.clients.lock().unwrap().push(address);
     }
 
-    /// Writes a farewell and waits until the member's watcher has it: the index that the member owes all events up to.
+    /// Writes the departure marker and waits until the member's watcher receives it. Returns its index, up to
+    /// which the member must deliver all events.
     pub(crate) fn mark_departure(&self, address: SocketAddr) -> u64 {
-        let index = until("a farewell", SETTLE_TIMEOUT, || {
+        let index = until("the departure marker write", SETTLE_TIMEOUT, || {
             let client = *self.clients().iter().find(|client| **client != address)?;
             put_marker(client, DEPARTURE_KEY)
         });
@@ -254,32 +255,34 @@ impl Recording {
             let own = watchers.iter().rfind(|watcher| watcher.address == address);
             Arc::clone(&own.expect("a watcher of the member").next)
         };
-        until("the farewell at a member that leaves", SETTLE_TIMEOUT, || {
-            (next.load(Ordering::Relaxed) > index).then_some(())
-        });
+        until(
+            "the departure marker at the leaving member",
+            SETTLE_TIMEOUT,
+            || (next.load(Ordering::Relaxed) > index).then_some(()),
+        );
         index
     }
 
-    /// A member has ended, and left after a farewell: nobody asks it any more, and its watcher ends.
+    /// Removes a member that has exited after its departure marker: clients stop using it and its watcher exits.
     pub(crate) fn remove_member(&self, address: SocketAddr, departure: u64) {
         self.clients.lock().unwrap().retain(|client| *client != address);
         let watchers = self.watchers.lock().unwrap();
         let own = watchers.iter().rfind(|watcher| watcher.address == address);
         let own = own.expect("a watcher of the member");
         *own.left.lock().unwrap() = Some(departure);
-        until("the end of a watcher", SETTLE_TIMEOUT, || {
+        until("the watcher to exit", SETTLE_TIMEOUT, || {
             own.thread.is_finished().then_some(())
         });
     }
 
-    /// No watcher waits for anything more.
+    /// Whether all watcher threads have finished.
     fn watchers_finished(&self) -> bool {
         let watchers = self.watchers.lock().unwrap_or_else(PoisonError::into_inner);
         let done = |watcher: &Watcher| watcher.thread.is_finished() && watcher.poller.is_finished();
         watchers.iter().all(done)
     }
 
-    /// All watchers' records, when they have ended.
+    /// Joins the watcher threads and returns their event logs.
     fn take_watch_logs(&self) -> Vec<WatchLog> {
         let watchers = std::mem::take(&mut *self.watchers.lock().unwrap_or_else(PoisonError::into_inner));
         watchers
@@ -290,14 +293,14 @@ impl Recording {
     }
 }
 
-/// Writes a key that no client asks for; its index.
+/// Writes a marker key that no client uses and returns its index.
 fn put_marker(address: SocketAddr, key: &str) -> Option<u64> {
     let target = format!("/v2/keys{key}");
     let response = request_within(address, "PUT", &target, &FORM, b"value=1", REQUEST_TIMEOUT).ok()?;
     response.json()["node"]["modifiedIndex"].as_u64()
 }
 
-/// One client, until told to stop.
+/// Runs one client until the recording stops.
 fn run_client(
     recording: &Recording,
     mut prng: Prng,
@@ -353,7 +356,7 @@ fn run_client(
     (requests, observations)
 }
 
-/// Writes keys with a time to live, until told to stop.
+/// Writes keys with a TTL until the recording stops.
 fn run_lease_writer(recording: &Recording) -> Vec<Lease> {
     let mut leases = Vec::new();
     let mut next = Instant::now();
@@ -380,8 +383,8 @@ fn run_lease_writer(recording: &Recording) -> Vec<Lease> {
     leases
 }
 
-/// Keeps recording clients, a client with leases, and a watcher at every member busy while `faults` runs. `faults` must
-/// leave all members running that have not left.
+/// Records a history while `faults` runs, using several clients, a lease writer and a watcher per member. All
+/// remaining members must be running when `faults` returns.
 pub(crate) fn record_history(
     clients: &[SocketAddr],
     seed: u64,
@@ -424,13 +427,13 @@ pub(crate) fn record_history(
         history.leases = leaser.join().unwrap();
         done
     });
-    // The last event is written when nobody else writes any more.
+    // Write the final event only after all clients have stopped.
     let done = done.and_then(|()| {
         let clients = recording.clients();
         std::panic::catch_unwind(|| settle(&clients, recording.clock))
     });
     let done = done.map(|last| history.requests.extend(last));
-    // Whoever waits for an event that does not come is given up, and the check tells what it is.
+    // Abort watchers that are still waiting at the deadline; the checker reports the missing event.
     let deadline = Instant::now() + LAST_EVENT_TIMEOUT;
     while done.is_ok() && !recording.watchers_finished() && Instant::now() < deadline {
         std::thread::park_timeout(REQUEST_INTERVAL);
@@ -441,9 +444,9 @@ pub(crate) fn record_history(
     history
 }
 
-/// All leases are over, and the last events of the history are written. Gives those of the key that is polled.
+/// Waits for all leases to expire, then writes the final events. Returns the writes to the polled key.
 fn settle(clients: &[SocketAddr], clock: Clock) -> Vec<RecordedRequest> {
-    until("the end of the leases", LEASE_EXPIRY_TIMEOUT, || {
+    until("all leases to expire", LEASE_EXPIRY_TIMEOUT, || {
         let target = "/v2/keys/h/l?quorum=true";
         let response = request_within(clients[0], "GET", target, &[], b"", REQUEST_TIMEOUT).ok()?;
         let none =
@@ -481,22 +484,22 @@ fn settle(clients: &[SocketAddr], clock: Clock) -> Vec<RecordedRequest> {
     last
 }
 
-/// Checks what was recorded, and that all members hold in the end what it leads to.
+/// Checks the history, and that every member's final state matches it.
 pub(crate) fn check(history: &History, cluster: &Cluster) {
     let present = cluster.current_members().into_iter();
     let clients: Vec<SocketAddr> = present.map(|at| cluster.client(at)).collect();
     let counts = verdict(history, &clients).unwrap_or_else(|error| panic!("{error}"));
     println!("history: {counts:?}");
-    // The usual run records for less than half the time.
+    // A default run records for less than half as long as a full run.
     let min_count = berth_harness::rounds(20, 50);
     assert!(
         counts.acknowledged > 2 * min_count && counts.reads > min_count && counts.observations > min_count,
-        "hardly anything was done: {counts:?}"
+        "too few operations: {counts:?}"
     );
-    assert_eq!(counts.undecided, 0, "too many orders were possible");
+    assert_eq!(counts.undecided, 0, "the linearizability check was inconclusive");
 }
 
-/// The same of the members that these addresses lead to, without a panic.
+/// Like `check`, but takes client addresses and returns an error instead of panicking.
 pub(crate) fn verdict(history: &History, clients: &[SocketAddr]) -> Result<Counts, String> {
     let counts = history.check()?;
     let end = history.final_state()?;
@@ -510,7 +513,7 @@ pub(crate) fn verdict(history: &History, clients: &[SocketAddr]) -> Result<Count
     let states: Vec<Value> = clients.iter().map(state).collect();
     for (at, state) in states.iter().enumerate() {
         if *state != states[0] {
-            return Err(format!("member {at} holds something else than the first one"));
+            return Err(format!("member {at} has different keys than the first member"));
         }
     }
     let mut held = BTreeMap::new();

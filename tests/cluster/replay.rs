@@ -1,4 +1,4 @@
-//! What the keys hold by the events alone, and whether everything else that was seen agrees with that.
+//! Rebuilds the key state by replaying watch events, and checks all other observations against it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,26 +7,26 @@ use berth_checker::{Call, CallResult, RegisterValue};
 use crate::history::{CheckResult, Event, History, WatchLog};
 use crate::recorder::{BEGIN_KEY, DEPARTURE_KEY, PROBE_KEY};
 
-/// So many indices the history of events reaches back: who asks for one of them is never told that it is gone.
+/// Size of the server's event history. A watch within this window must never get "event index cleared".
 const EVENT_HISTORY_SIZE: u64 = 1_000;
 
-/// What a member showed, whether or not with a quorum: always the state as of the index that it told.
+/// The result of a quorum or non-quorum read. It must equal the state at the index that the response reports.
 #[derive(Clone, Debug)]
 pub(crate) struct Observation {
     pub(crate) invoke: u64,
-    /// `X-Etcd-Index` of the answer.
+    /// `X-Etcd-Index` of the response.
     pub(crate) index: u64,
     pub(crate) quorum: bool,
-    /// The one key that was asked for; nothing for all of them.
+    /// The requested key, or `None` for a recursive listing.
     pub(crate) key: Option<String>,
     pub(crate) shown: BTreeMap<String, RegisterValue>,
 }
 
-/// The keys after some event.
+/// The key state at some point of the replay.
 #[derive(Default)]
 struct State {
     cells: BTreeMap<String, RegisterValue>,
-    /// Keys of which nothing is known since events were missing, until their next event; all but these if some were.
+    /// After a gap in the events, the keys whose state is known again from a later event. `None` if there was no gap.
     since_gap: Option<BTreeSet<String>>,
 }
 
@@ -35,7 +35,7 @@ impl State {
         self.since_gap.as_ref().is_none_or(|known| known.contains(key))
     }
 
-    /// Nobody tells of some events.
+    /// Marks all keys as unknown after a gap in the events.
     fn forget(&mut self) {
         self.cells.clear();
         self.since_gap = Some(BTreeSet::new());
@@ -60,7 +60,7 @@ impl State {
         Ok(())
     }
 
-    /// Whether a look shows this.
+    /// Whether the observation is consistent with this state.
     fn explains(&self, observation: &Observation) -> bool {
         match &observation.key {
             Some(key) => !self.knows(key) || self.cells.get(key) == observation.shown.get(key),
@@ -69,7 +69,7 @@ impl State {
     }
 }
 
-/// The name of what a call does.
+/// The etcd v2 action name of an operation.
 fn action(call: Call) -> &'static str {
     match call {
         Call::Read => "get",
@@ -83,7 +83,7 @@ fn action(call: Call) -> &'static str {
     }
 }
 
-/// Nobody is told that events are gone which the history still has.
+/// Checks that no watcher got "event index cleared" for events still in the server's history.
 pub(crate) fn check_gaps_exceed_history(watch_log: &WatchLog) -> CheckResult {
     match watch_log
         .gaps
@@ -96,7 +96,7 @@ pub(crate) fn check_gaps_exceed_history(watch_log: &WatchLog) -> CheckResult {
 }
 
 impl History {
-    /// Each event is of a key that was asked for, and does what was asked for.
+    /// Checks that each event matches a request in key and action.
     pub(crate) fn check_events_match_requests(&self, union: &BTreeMap<u64, Event>) -> CheckResult {
         let requested: BTreeSet<&str> = self
             .requests
@@ -121,7 +121,7 @@ impl History {
                 known && removes == event.action.to_lowercase().ends_with("delete")
             };
             if !fits {
-                return Err(format!("nobody asked for {event:?}"));
+                return Err(format!("no request explains {event:?}"));
             }
         }
         for requested in &self.requests {
@@ -136,7 +136,7 @@ impl History {
         Ok(())
     }
 
-    /// No index is left out: nothing happens but what is told, unless all watchers missed it and were told so.
+    /// Checks that an index is missing from the events only if every watcher was notified of the gap or had left.
     fn check_gap_was_reported(&self, from: u64, to: u64) -> CheckResult {
         let recursive_watches = || {
             let all = self.watch_logs.iter();
@@ -151,14 +151,14 @@ impl History {
                 cleared || watch_log.last_required_index() < index
             };
             if !recursive_watches().all(excused) {
-                return Err(format!("nobody was told of index {index}"));
+                return Err(format!("no watch delivered event {index}"));
             }
         }
         Ok(())
     }
 
-    /// Goes through the events one by one: each stands on the one before, and whatever a member showed as of some index is
-    /// what the events up to there lead to. Gives the keys at the end, unless events are missing.
+    /// Replays the events, checking each event's previous value and that each read matches the state at its
+    /// index. Returns the final state unless events are missing.
     pub(crate) fn replay(
         &self,
         union: &BTreeMap<u64, Event>,
@@ -187,7 +187,7 @@ impl History {
         Ok(state.since_gap.is_none().then_some(state.cells))
     }
 
-    /// A read with a quorum shows everything that was acknowledged before it was asked for.
+    /// Checks that a quorum read reflects every write acknowledged before the read was sent.
     fn check_quorum_reads_are_fresh(&self) -> CheckResult {
         let acknowledgement = |request: &crate::history::RecordedRequest| match request.outcome {
             Some((back, CallResult::Done { modified, .. })) => Some((back, modified)),
@@ -225,11 +225,11 @@ fn check_observation(state: &State, observation: &Observation) -> CheckResult {
         None => format!("{:?}", state.cells),
     };
     Err(format!(
-        "{observation:?} shows no state that ever was: {expected}"
+        "{observation:?} shows a state that never existed: {expected}"
     ))
 }
 
-/// The files of a listing; what marks the beginning and the end of a recording is left out.
+/// Collects the leaf keys of a listing, except the recording's begin and end markers.
 pub(crate) fn collect_keys(node: &serde_json::Value, found: &mut BTreeMap<String, RegisterValue>) {
     match node["nodes"].as_array() {
         Some(nodes) => nodes.iter().for_each(|node| collect_keys(node, found)),

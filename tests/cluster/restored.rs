@@ -1,5 +1,5 @@
-//! A member that comes back from an old backup while the others went on: it is a cluster of its own then, and is told from a
-//! member of theirs.
+//! A member restored from an old backup while the others kept running forms a separate cluster, and must not
+//! be mistaken for one of their members.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ fn restored_member_is_not_mistaken_for_part_of_old_cluster() {
     let on_first = |args: &[&str]| berth().run(&[&["--endpoints", &endpoint], args].concat());
     on_first(&["backup", &backup]).ok();
     assert!(put(cluster.client(0), "/k", "new").is_some());
-    // A member tells the others where its clients reach it a moment after its start.
+    // A member publishes its client URLs shortly after it starts.
     until("a healthy cluster", TIMEOUT, || {
         let health = on_first(&["cluster-health"]).stdout;
         health.ends_with("cluster is healthy\n").then_some(())
@@ -36,7 +36,7 @@ fn restored_member_is_not_mistaken_for_part_of_old_cluster() {
         .run(&["restore", &backup, "--data-dir", &data, "--name", "m2"])
         .ok();
     cluster.restart(2);
-    // From the first answer on: it asks the others before it serves anybody.
+    // Even the first request is rejected: the member checks with its peers before serving clients.
     assert_rejects_requests(&cluster);
     until("an unhealthy member", TIMEOUT, || {
         let response = request(cluster.client(2), "GET", "/health", &[], b"").ok()?;
@@ -46,7 +46,7 @@ fn restored_member_is_not_mistaken_for_part_of_old_cluster() {
         let reported = metrics.contains("berth_health_failures_total{reason=\"other_cluster\"}");
         (response.status == 503 && reported).then_some(())
     });
-    // It knows that also while nobody can tell it.
+    // The member remembers the mismatch across a restart, even if no peer is reachable.
     cluster.stop(2);
     for other in [0, 1] {
         cluster.pause(other);
@@ -56,7 +56,7 @@ fn restored_member_is_not_mistaken_for_part_of_old_cluster() {
     for other in [0, 1] {
         cluster.resume(other);
     }
-    // Who has several endpoints goes on to the next one.
+    // A client with several endpoints fails over to the next one.
     let both = [2, 0].map(|at| url(&cluster, at)).join(",");
     assert_eq!(berth().run(&["--endpoints", &both, "get", "/k"]).ok(), "new");
     let health = on_first(&["cluster-health"]);
@@ -78,7 +78,7 @@ fn restored_member_is_not_mistaken_for_part_of_old_cluster() {
     });
 }
 
-/// Whichever member a gateway asks first.
+/// Checks that a gateway skips the restored member, whichever member it tries first.
 fn assert_gateway_skips_restored_member(cluster: &Cluster, scratch: &Scratch) {
     let at = std::net::SocketAddr::from(([127, 0, 0, 1], free_port()));
     let endpoints = [0, 1]
@@ -101,10 +101,10 @@ fn assert_gateway_skips_restored_member(cluster: &Cluster, scratch: &Scratch) {
     }
 }
 
-/// Waits for the restored member, which tells nobody what it has, and takes nothing.
+/// Waits for the restored member to respond, and checks that it rejects all reads and writes.
 fn assert_rejects_requests(cluster: &Cluster) {
     let send = |method: &str, target: &str| request(cluster.client(2), method, target, &[], b"");
-    let first = until("an answer", TIMEOUT, || send("GET", "/v2/keys/k").ok());
+    let first = until("a response", TIMEOUT, || send("GET", "/v2/keys/k").ok());
     assert_eq!(first.status, 503, "{}", first.text());
     assert_eq!(first.json()["errorCode"], 300);
     assert!(first.text().contains("old data"), "{}", first.text());
@@ -122,7 +122,7 @@ fn assert_rejects_requests(cluster: &Cluster) {
     }
 }
 
-/// Does what the log of the restored member says, word for word.
+/// Runs the exact recovery commands that the restored member logs.
 fn run_recovery_commands(cluster: &mut Cluster) {
     let log = cluster.log(2);
     let commands = log

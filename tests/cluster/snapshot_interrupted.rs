@@ -1,5 +1,5 @@
-//! A large image whose way is slow and breaks in the middle, for a member on which clients watch all the time: it comes in
-//! the end, heartbeats do not wait behind it, nobody stands for election, and the watchers miss nothing without a word.
+//! A large snapshot is sent to a watched member over a slow link that breaks mid-transfer. It eventually
+//! arrives, does not delay heartbeats or cause an election, and watchers never miss events silently.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -12,14 +12,14 @@ use crate::snapshot_large::{
     INSTALL_TIMEOUT, POLL_TIMEOUT, StopGuard, fill, leader_and_term, poll_leadership, put,
 };
 
-/// The way to the receiver: eight megabytes a second.
+/// Bandwidth to the receiver: 8 MB/s.
 const LINK_KBIT_PER_SEC: u32 = 64_000;
-/// So much of an image has left its sender when the way breaks; the rest takes a second at least.
+/// Snapshot bytes sent before the link is cut. The rest takes at least a second.
 const BYTES_BEFORE_CUT: u64 = 4 << 20;
-/// A message there and back that takes longer has waited behind something: the way itself holds back half a second.
+/// A longer round trip means the message was queued behind other data; the link itself adds half a second.
 const SLOW_RTT_BUCKET: &str = "0.8192";
 
-/// A number of a member's metrics about another member.
+/// Reads one of a member's per-peer metrics.
 fn peer_metric(cluster: &Cluster, at: usize, other: &str, name: &str, labels: &str) -> u64 {
     parse_peer_metric(
         &cluster.request(at, "GET", "/metrics", "").unwrap().text(),
@@ -41,10 +41,10 @@ fn bytes_sent(cluster: &Cluster, at: usize, other: &str) -> u64 {
     peer_metric(cluster, at, other, "etcd_network_peer_sent_bytes_total", "")
 }
 
-/// How many messages took long there and back.
+/// Number of peer messages with a slow round trip.
 fn slow_round_trips(cluster: &Cluster, at: usize, other: &str) -> u64 {
     let name = "etcd_network_peer_round_trip_time_seconds_bucket";
-    // Both from one page: they grow meanwhile.
+    // Read both buckets from one scrape, because they keep growing.
     let page = cluster.request(at, "GET", "/metrics", "").unwrap().text();
     let within = |bound: &str| parse_peer_metric(&page, other, name, &format!("le=\"{bound}\""));
     within("+Inf") - within(SLOW_RTT_BUCKET)
@@ -54,7 +54,7 @@ fn failed_snapshot_sends(cluster: &Cluster, at: usize) -> usize {
     cluster.log(at).matches("snapshot not sent").count()
 }
 
-/// Heals the way, breaks it when the image is on it, and heals it again.
+/// Heals the link, cuts it during the snapshot transfer, and heals it again.
 fn cut_once(recording: &Recording, cluster: &Cluster, lan: &Lan, leader: usize, lagging: usize) {
     let id = cluster.id(leader, lagging);
     let host = u8::try_from(lagging).unwrap();
@@ -63,13 +63,13 @@ fn cut_once(recording: &Recording, cluster: &Cluster, lan: &Lan, leader: usize, 
         slow_round_trips(cluster, leader, &id),
     );
     lan.heal();
-    until("an image on its way", INSTALL_TIMEOUT, || {
+    until("a snapshot transfer in progress", INSTALL_TIMEOUT, || {
         (bytes_sent(cluster, leader, &id) > before + BYTES_BEFORE_CUT).then_some(())
     });
     lan.isolate(host);
     assert!(
         !cluster.log(lagging).contains("snapshot received"),
-        "it was too fast"
+        "the snapshot arrived before the link was cut"
     );
     let broken = failed_snapshot_sends(cluster, leader);
     recording.is_slow.store(true, Ordering::Relaxed);
@@ -78,14 +78,14 @@ fn cut_once(recording: &Recording, cluster: &Cluster, lan: &Lan, leader: usize, 
     });
     recording.is_slow.store(false, Ordering::Relaxed);
     lan.heal();
-    until("an installed image", INSTALL_TIMEOUT, || {
+    until("an installed snapshot", INSTALL_TIMEOUT, || {
         cluster.log(lagging).contains("snapshot received").then_some(())
     });
     cluster.wait_all_healthy();
     assert_eq!(
         slow_round_trips(cluster, leader, &id),
         slow,
-        "messages waited behind the image"
+        "messages waited behind the snapshot"
     );
 }
 
@@ -122,7 +122,7 @@ fn interrupted_snapshot_is_resent_and_watchers_miss_nothing() {
             (history, poller.join().unwrap())
         });
         assert_eq!(others, [], "the leader or the term changed from {expected:?}");
-        assert!(polls > 2, "hardly anybody was asked");
+        assert!(polls > 2, "too few leader polls");
         check(&history, &cluster);
     });
 }

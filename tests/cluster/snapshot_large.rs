@@ -1,4 +1,4 @@
-//! A large image for a member that was away: the others go on without an election, and take writes all the time.
+//! While a lagging member receives a large snapshot, the others keep accepting writes and no election occurs.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,15 +10,15 @@ use crate::berth;
 use crate::nemesis::env_or;
 use crate::workload::under_load;
 
-/// Bytes of a value: most of what one request may have.
+/// Value size in bytes, close to the request size limit.
 const VALUE_BYTES: usize = 400 << 10;
 const WRITERS: usize = 4;
-/// Behind an image 2 500 entries of the log are kept while those who are there are up to date: so many images later, of 1 000 entries each, it does not reach
-/// back to the state. Writes that change nothing bring it there.
+/// Snapshots (one per 1,000 entries) needed to compact the large writes out of the log, which retains 2,500
+/// entries behind a snapshot while all connected members are caught up. No-op writes trigger them.
 const SNAPSHOT_COUNT: usize = 4;
-/// How long a look at a member may take.
+/// Timeout for one status request to a member.
 pub(crate) const POLL_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the image and all around it may take.
+/// Timeout for creating, sending and installing a snapshot.
 pub(crate) const INSTALL_TIMEOUT: Duration = Duration::from_secs(180);
 
 pub(crate) fn put(cluster: &Cluster, at: usize, target: &str, body: &str) -> Response {
@@ -27,7 +27,7 @@ pub(crate) fn put(cluster: &Cluster, at: usize, target: &str, body: &str) -> Res
     response
 }
 
-/// How many images a member has saved.
+/// Number of snapshots that a member has saved.
 pub(crate) fn snapshots_saved(cluster: &Cluster, at: usize) -> usize {
     let page = cluster.request(at, "GET", "/metrics", "").unwrap().text();
     let count = page
@@ -36,7 +36,7 @@ pub(crate) fn snapshots_saved(cluster: &Cluster, at: usize) -> usize {
     count.unwrap().parse().unwrap()
 }
 
-/// A state of so many bytes, and a log that no longer reaches back behind it.
+/// Writes `bytes` of data, then advances the log until those writes are compacted away.
 pub(crate) fn fill(cluster: &Cluster, at: usize, bytes: usize) {
     let body = format!("value={}", "x".repeat(VALUE_BYTES));
     let body = body.as_str();
@@ -55,9 +55,12 @@ pub(crate) fn fill(cluster: &Cluster, at: usize, bytes: usize) {
         for _ in 0..WRITERS {
             scope.spawn(|| {
                 let mut connection = Connection::open(cluster.client(at));
-                // Not by `until`, which would rest twice as long as it writes.
+                // Avoid `until`, which would sleep twice as long as the writes take.
                 while snapshots_saved(cluster, at) < expected {
-                    assert!(started.elapsed() < INSTALL_TIMEOUT, "too few images were saved");
+                    assert!(
+                        started.elapsed() < INSTALL_TIMEOUT,
+                        "too few snapshots were saved"
+                    );
                     for _ in 0..100 {
                         let response = connection.request("PUT", "/v2/keys/large/0?prevIndex=1&value=x");
                         assert!(response.status < 500, "{}", response.text());
@@ -68,7 +71,7 @@ pub(crate) fn fill(cluster: &Cluster, at: usize, bytes: usize) {
     });
 }
 
-/// Whom a member follows, in which term.
+/// The leader ID and Raft term that a member reports.
 pub(crate) fn leader_and_term(client: SocketAddr) -> Option<(String, String)> {
     let stats = request_within(client, "GET", "/v2/stats/self", &[], b"", POLL_TIMEOUT).ok()?;
     let leader = stats.json()["leaderInfo"]["leader"].as_str()?.to_owned();
@@ -76,7 +79,7 @@ pub(crate) fn leader_and_term(client: SocketAddr) -> Option<(String, String)> {
     Some((leader, response.header("x-raft-term")?.to_owned()))
 }
 
-/// Ends the looks also when the test panics.
+/// Stops the polling thread on drop, even if the test panics.
 pub(crate) struct StopGuard<'a>(pub(crate) &'a AtomicBool);
 
 impl Drop for StopGuard<'_> {
@@ -85,7 +88,8 @@ impl Drop for StopGuard<'_> {
     }
 }
 
-/// Looks at some members again and again; what they said that is not `expected`, and how often it was.
+/// Polls the members' leader and term until stopped. Returns how many results matched `expected`, and those
+/// that did not.
 pub(crate) fn poll_leadership(
     clients: &[SocketAddr],
     expected: &(String, String),
@@ -134,7 +138,7 @@ fn large_snapshot_installs_under_load_without_election() {
         let report = under_load(&clients, || {
             timestamps.push(Instant::now());
             cluster.restart(lagging);
-            until("an installed image", INSTALL_TIMEOUT, || {
+            until("an installed snapshot", INSTALL_TIMEOUT, || {
                 cluster.log(lagging).contains("snapshot received").then_some(())
             });
             timestamps.push(Instant::now());
@@ -150,18 +154,18 @@ fn large_snapshot_installs_under_load_without_election() {
         (report, poller.join().unwrap())
     });
     println!(
-        "images that did not arrive: {}",
+        "failed snapshot transfers: {}",
         cluster.log(leader).matches("snapshot not sent").count()
     );
     println!(
-        "snapshot received after {:?}, caught up after {:?}; {} writes meanwhile, none for at most {:?}; {polls} looks",
+        "snapshot received after {:?}, caught up after {:?}; {} writes meanwhile, none for at most {:?}; {polls} polls",
         timestamps[1] - timestamps[0],
         timestamps[2] - timestamps[0],
         report.acknowledged.len(),
         report.gaps(&timestamps[..1])[0],
     );
     assert_eq!(others, [], "the leader or the term changed from {expected:?}");
-    assert!(polls > 2, "hardly anybody was asked");
+    assert!(polls > 2, "too few leader polls");
     report.check(&cluster);
     let listed = cluster
         .request(lagging, "GET", "/v2/keys/large", "")

@@ -1,4 +1,4 @@
-//! Members that find each other by SRV records, of a DNS server that the test is itself.
+//! Tests bootstrap from DNS SRV records, served by an in-process DNS server.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,7 +12,7 @@ fn zone(service: &str, ports: &[u16]) -> Zone {
     srv_zone(&format!("{service}.example.test"), ports)
 }
 
-/// A member that knows the domain only.
+/// Starts a member that is given only the discovery domain.
 fn start(scratch: &Scratch, at: usize, client: u16, peer: u16, dns: SocketAddr, more: &[&str]) -> Process {
     let mut command = berth().command(&["store", "--discovery-srv", "example.test"]);
     command
@@ -68,7 +68,7 @@ fn srv_records_bootstrap_cluster_on_first_start_only() {
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
     let put = request(at, "PUT", "/v2/keys/k", &form, b"value=1").unwrap();
     assert_eq!(put.status, 201, "{}", put.text());
-    // Clients find them by the same domain.
+    // Clients discover the members through the same domain.
     let server = dns.address().to_string();
     let args = [
         "--discovery-srv",
@@ -94,7 +94,7 @@ fn srv_records_bootstrap_cluster_on_first_start_only() {
         "{}",
         unknown.stderr
     );
-    // A further start asks nobody.
+    // A restart sends no DNS queries.
     let queries = dns.query_count();
     assert!(queries > 0);
     assert!(members[2].stop().success());
@@ -126,7 +126,7 @@ fn missing_srv_records_fail_startup_and_name_the_flag() {
     assert!(output.contains("no records for"), "{output}");
     let output = refused(&named, &["--initial-cluster", "m9=http://127.0.0.1:1"]);
     assert!(
-        output.contains("--discovery-srv: not together with --initial-cluster"),
+        output.contains("--discovery-srv: cannot be used with --initial-cluster"),
         "{output}"
     );
     let mut blue = start(
@@ -140,7 +140,7 @@ fn missing_srv_records_fail_startup_and_name_the_flag() {
     wait_healthy(&mut blue, client);
 }
 
-/// A gateway that knows the domain only.
+/// Starts a gateway that is given only the discovery domain.
 fn gateway(scratch: &Scratch, dns: SocketAddr, more: &[&str]) -> (Process, SocketAddr) {
     let at = SocketAddr::from(([127, 0, 0, 1], free_port()));
     let mut command = berth().command(&["proxy", "--discovery-srv", "example.test"]);

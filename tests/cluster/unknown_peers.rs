@@ -1,4 +1,4 @@
-//! Callers of the port for members that are none: whatever they call themselves, they take nobody's place.
+//! Non-members that connect to the peer port cannot crowd out real members, whatever ID they claim.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -18,7 +18,7 @@ const MESSAGE: u8 = 6;
 const QUERY: u8 = 13;
 const QUERY_RESPONSE: u8 = 14;
 
-/// More strangers than a member keeps acquaintances.
+/// Exceeds the number of peers that a member remembers.
 const UNKNOWN_PEERS: u64 = 4_200;
 
 fn crc32c(bytes: &[u8]) -> u32 {
@@ -31,7 +31,7 @@ fn crc32c(bytes: &[u8]) -> u32 {
     !bytes.iter().fold(!0, step)
 }
 
-/// A frame as the members have it: length, checksum of kind and payload, kind, payload.
+/// Encodes a peer protocol frame: length, checksum of kind and payload, kind, payload.
 fn frame(kind: u8, payload: &[u8]) -> Vec<u8> {
     let mut summed = vec![kind];
     summed.extend_from_slice(payload);
@@ -41,7 +41,7 @@ fn frame(kind: u8, payload: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Sends a first frame; the kind and the payload of the answer, if there is one.
+/// Connects and sends one frame. Returns the kind and payload of the response, if any.
 fn call(at: SocketAddr, bytes: &[u8]) -> Option<(u8, Vec<u8>)> {
     let mut socket = TcpStream::connect(at).ok()?;
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
@@ -54,10 +54,10 @@ fn call(at: SocketAddr, bytes: &[u8]) -> Option<(u8, Vec<u8>)> {
     Some((header[8], payload))
 }
 
-/// What anybody is told who asks: the cluster's id, which every answer to a client names as well, and the asked member's.
+/// Queries the cluster ID and the named member's ID. Anyone may do so; the cluster ID is also in every client response.
 fn cluster_info(at: SocketAddr, name: &str) -> (u64, u64) {
     let query = br#"{"protocol":"berth-peer","versions":[1,1]}"#;
-    let (kind, payload) = call(at, &frame(QUERY, query)).expect("an answer");
+    let (kind, payload) = call(at, &frame(QUERY, query)).expect("a response");
     assert_eq!(kind, QUERY_RESPONSE);
     let told: serde_json::Value = serde_json::from_slice(&payload).unwrap();
     let members = told["members"].as_array().unwrap().iter();
@@ -88,11 +88,11 @@ fn unknown_peers_are_not_persisted_and_do_not_block_joins() {
              \"birth\":{peer_id},\"stream\":\"control\",\"about\":{{\"name\":\"x\",\"peer_urls\":[],\"client_urls\":[]}}}}"
         );
         let response_kind = call(at, &frame(HELLO, hello.as_bytes())).map(|(kind, _)| kind);
-        assert_eq!(response_kind, Some(ACCEPT), "stranger {peer_id}");
+        assert_eq!(response_kind, Some(ACCEPT), "unknown peer {peer_id}");
     }
     let saved = std::fs::read_to_string(cluster.members()[0].data.join("acquaintances")).unwrap();
     assert_eq!(saved.matches("met ").count(), 2, "{saved}");
-    // A new member is met by all, and its name and URLs are told.
+    // A new member can still connect to all others and publish its name and URLs.
     let added = cluster.join(&scratch, 0);
     cluster.wait_voter(added);
     until("the new member's name", TIMEOUT, || {
@@ -115,14 +115,18 @@ fn idle_or_oversized_connections_do_not_block_members() {
     let cluster = Cluster::start(&berth(), &scratch, 3, &FAST_ELECTION_FLAGS);
     cluster.wait_all_healthy();
     let at = cluster.members()[0].peer;
-    // A frame that only a member may send is refused by its first bytes.
+    // A frame that only members may send is rejected from its header alone.
     let mut large = frame(MESSAGE, b"");
     large[..4].copy_from_slice(&(8_u32 << 20).to_be_bytes());
     let mut socket = TcpStream::connect(at).unwrap();
     socket.set_read_timeout(Some(Duration::from_secs(3))).unwrap();
     socket.write_all(&large).unwrap();
-    assert_eq!(socket.read(&mut [0]).unwrap_or(0), 0, "it waits for the rest");
-    // Callers that say nothing, from another address than the members', take no place of theirs.
+    assert_eq!(
+        socket.read(&mut [0]).unwrap_or(0),
+        0,
+        "the member is waiting for the payload"
+    );
+    // Idle connections from another IP address do not use up the members' connection slots.
     let silent: Vec<_> = (0..200)
         .map(|_| {
             let caller = socket::socket(
@@ -136,12 +140,12 @@ fn idle_or_oversized_connections_do_not_block_members() {
             let SocketAddr::V4(to) = at else { panic!("{at}") };
             bind(caller.as_raw_fd(), &from).unwrap();
             let to = SockaddrIn::from(to);
-            // At the bound it is closed at once.
+            // Connections over the limit are closed immediately.
             let _ = socket::connect(caller.as_raw_fd(), &to);
             caller
         })
         .collect();
-    // From where the members call there is an answer.
+    // A connection from the members' IP address still gets a response.
     cluster_info(at, "m0");
     drop(silent);
 }

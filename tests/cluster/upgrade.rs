@@ -1,7 +1,7 @@
-//! Members of which some speak a newer version of the peers' protocol, and members that speak none that this one knows.
+//! Tests clusters in which some members use a newer peer protocol version, or have no version in common.
 //!
-//! A newer program does not exist yet, so it is played on the wire: what others say to a member when they call it passes a
-//! door that makes of it what a newer program would say. It speaks one more version, and says more about itself.
+//! No newer release exists yet, so it is simulated: a proxy in front of a member rewrites incoming handshakes
+//! to advertise a higher version and extra fields.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -16,15 +16,15 @@ use serde_json::{Value, json};
 use crate::recorder::{check, record_history};
 use crate::{FAST_ELECTION_FLAGS, berth};
 
-/// Members listen here, and the doors there.
+/// The members' peer port and the rewriting proxies' port.
 const PEER_PORT: u16 = 2380;
 const PROXY_PORT: u16 = 12_380;
-/// The frames that tell of versions: of a caller, and of one that only asks.
+/// Frame kinds that carry a version range: the peer handshake and the query.
 const HELLO: u8 = 1;
 const QUERY: u8 = 13;
-/// Length, checksum, kind.
+/// Frame header size: length, checksum and kind.
 const HEADER_BYTES: usize = 9;
-/// Longest wait for what a fault leads to.
+/// Timeout for a fault to take effect.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The Castagnoli checksum, bit by bit.
@@ -42,16 +42,16 @@ fn frame(kind: u8, payload: &[u8]) -> Vec<u8> {
     [&header[..], &[kind], payload].concat()
 }
 
-/// What callers say of themselves at a door.
+/// A proxy that rewrites the protocol versions that connecting peers advertise.
 struct VersionProxy {
-    /// The lowest and the highest version that they speak.
+    /// The version range to advertise.
     min_version: u16,
     max_version: AtomicU16,
     rewritten: AtomicU64,
 }
 
 impl VersionProxy {
-    /// Opens it at a host: what comes to its member comes here first. The thread stands at that host.
+    /// Starts the proxy in a host's network namespace and redirects the member's incoming peer traffic to it.
     fn open(lan: &Lan, host: u8, versions: (u16, u16)) -> Arc<VersionProxy> {
         let proxy = Arc::new(VersionProxy {
             min_version: versions.0,
@@ -81,7 +81,7 @@ impl VersionProxy {
         proxy
     }
 
-    /// The first frame is changed, the rest goes through as it is. Whoever breaks off ends it.
+    /// Rewrites the first frame and relays the rest unchanged until either side disconnects.
     fn relay(&self, mut caller: TcpStream, member: SocketAddr) -> Option<()> {
         let mut header = [0; HEADER_BYTES];
         caller.read_exact(&mut header).ok()?;
@@ -130,11 +130,11 @@ fn rolling_upgrade_to_newer_peer_protocol() {
                 let proxy = VersionProxy::open(&lan, u8::try_from(at).unwrap(), (1, 4));
                 cluster.restart(at);
                 cluster.wait_all_healthy();
-                until("calls of newer members", TIMEOUT, || {
+                until("handshakes from upgraded members", TIMEOUT, || {
                     (proxy.rewritten.load(Ordering::Relaxed) >= 2).then_some(())
                 });
             }
-            // An election among them, too.
+            // Also force an election among the upgraded members.
             let leader = cluster.leader();
             cluster.kill(leader);
             cluster.restart(leader);
@@ -151,7 +151,7 @@ fn rolling_upgrade_to_newer_peer_protocol() {
     });
 }
 
-/// Asks a member for two writes in one step.
+/// Sends a member a transaction with two writes.
 fn transact(cluster: &Cluster, at: usize) -> Response {
     let body = r#"{"writes":[{"action":"set","key":"/a"},{"action":"set","key":"/b"}]}"#;
     cluster.request_json(at, "POST", "/berth/transaction", body)
@@ -183,13 +183,14 @@ fn transactions_are_accepted_once_all_members_are_upgraded() {
             cluster.restart(at);
             cluster.wait_all_healthy();
         }
-        // At each of them, so that two forward it to the leader.
+        // Try every member, so that the two followers forward the transaction to the leader.
         for at in 0..3 {
             until("a transaction", TIMEOUT, || {
                 (transact(&cluster, at).status == 200).then_some(())
             });
         }
-        // Who starts while another is away has not heard of that one, but knows what was written, though that went into snapshots.
+        // A member that restarts while a peer is down does not know that peer's version. Earlier transactions
+        // prove support, even once compacted into a snapshot.
         for number in 0..50 {
             assert!(crate::workload::put(cluster.client(0), "/single", &number.to_string()).is_some());
         }
@@ -223,7 +224,8 @@ fn v3_is_served_once_the_last_member_is_upgraded() {
             cluster.wait_all_healthy();
         }
         until("a put", TIMEOUT, || V3::new(cluster.client(0)).put("k", "1").ok());
-        // Who starts while another is away has not heard of that one, but its log proves that all know v3.
+        // A member that restarts while a peer is down does not know that peer's version, but its log proves
+        // that all members support v3.
         cluster.kill(2);
         cluster.stop(0);
         cluster.restart(0);
@@ -245,7 +247,7 @@ fn incompatible_member_is_rejected_with_reason_and_cluster_keeps_working() {
         cluster.stop(old);
         let proxy = VersionProxy::open(&lan, u8::try_from(old).unwrap(), (90, 99));
         cluster.restart(old);
-        until("calls in another version", TIMEOUT, || {
+        until("handshakes with an incompatible version", TIMEOUT, || {
             (proxy.rewritten.load(Ordering::Relaxed) >= 2).then_some(())
         });
         until("the reason", TIMEOUT, || {

@@ -1,5 +1,5 @@
-//! The faults in the track record of etcd's robustness tests (`tests/robustness/README.md` of etcd-io/etcd), each as its situation.
-//! Numbers are those of etcd's issues.
+//! Reproduces the scenarios of the bugs found by etcd's robustness tests (`tests/robustness/README.md` in
+//! etcd-io/etcd). Numbers are etcd issue numbers.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::{FAST_ELECTION_FLAGS, berth};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// More entries than members keep behind a snapshot.
+/// Exceeds the number of log entries retained after a snapshot.
 const ENTRIES_TO_FORCE_SNAPSHOT: usize = 5_600;
 
 fn start(scratch: &Scratch, size: usize) -> Cluster {
@@ -23,7 +23,7 @@ fn start(scratch: &Scratch, size: usize) -> Cluster {
     cluster
 }
 
-/// A write that may meet an election, and may be made twice.
+/// A put that is retried across elections, so it may be applied twice.
 fn put(client: &V3, key: &str, value: &str) -> i64 {
     until("a write", TIMEOUT, || client.put(key, value).ok())
 }
@@ -50,7 +50,7 @@ fn watch(client: &V3, start: i64) -> V3Stream {
     responses
 }
 
-/// The next events are exactly those of these revisions.
+/// Asserts that the next events have exactly these revisions.
 fn expect_revisions(responses: &mut V3Stream, revisions: RangeInclusive<i64>) {
     let mut seen = Vec::new();
     while seen.last() < Some(revisions.end()) {
@@ -59,7 +59,7 @@ fn expect_revisions(responses: &mut V3Stream, revisions: RangeInclusive<i64>) {
     assert_eq!(seen, revisions.collect::<Vec<_>>());
 }
 
-/// Waits until all members have one revision, and compares their keys and histories.
+/// Waits until all members reach the same revision, then compares their `hashkv` results.
 fn assert_members_agree(cluster: &Cluster, token: &str) {
     let hashes = until("one revision on all members", TIMEOUT, || {
         let hash = |address| {
@@ -81,7 +81,7 @@ fn assert_members_agree(cluster: &Cluster, token: &str) {
     );
 }
 
-/// Writes, deletes, compacts and defragments until the member is gone; gives the last revision that it has acknowledged.
+/// Puts, deletes, compacts and defragments until the member dies. Returns the last acknowledged revision.
 fn run_workload(client: &V3, key: &str) -> i64 {
     let mut last = 0;
     while let Ok(written) = client.put(key, "v") {
@@ -97,7 +97,8 @@ fn run_workload(client: &V3, key: &str) -> i64 {
     last
 }
 
-/// A kill under load (13766), of a lone member (14370), during a defragmentation (14685), during a compaction at a delete (17780).
+/// Kills a member under load (etcd #13766), in a single-member cluster (#14370), during defragmentation
+/// (#14685) and during compaction at a tombstone (#17780).
 #[test]
 fn kill_causes_no_lost_revision_or_divergence() {
     for size in [1, 3] {
@@ -133,8 +134,8 @@ fn kill_causes_no_lost_revision_or_divergence() {
     }
 }
 
-/// A member that restarts from its snapshot knows the rights (14571); a transaction that reads a compacted revision fails whole, on
-/// every member (18667).
+/// A member restarted from a snapshot keeps its auth permissions (etcd #14571). A transaction that reads a
+/// compacted revision fails atomically on every member (#18667).
 #[test]
 fn all_members_reject_the_same_requests() {
     let scratch = Scratch::new();
@@ -176,9 +177,9 @@ fn all_members_reject_the_same_requests() {
     assert_members_agree(&cluster, &root.token);
 }
 
-/// Watches with `prev_kv` on a stream that nobody reads for a while lose nothing (17529), and no progress overtakes their events
-/// (15220). A transaction's events come once (17247). A compaction at a delete keeps its event, for a watch that is open (18089) and
-/// for one that begins there (19179).
+/// Watches with `prev_kv` on a starved stream lose no events (etcd #17529), and progress notifications never
+/// overtake events (#15220). A transaction's events are delivered once (#17247). Compacting at a delete keeps
+/// its event, both for open watches (#18089) and for those starting at that revision (#19179).
 #[test]
 fn watches_deliver_each_event_once_and_before_progress() {
     const WATCHES: usize = 20;
@@ -229,8 +230,9 @@ fn watches_deliver_each_event_once_and_before_progress() {
     }
 }
 
-/// A member that was cut off catches up by a snapshot while it defragments (20271), and by another soon after (18055). Its watches do
-/// not go back in time (15271); one that begins in its future tells neither of progress nor of older events (20221, twice).
+/// A partitioned member catches up by snapshot while defragmenting (etcd #20271), and by a second one soon
+/// after (#18055). Its watches never go back in time (#15271), and a watch on a future revision gets neither
+/// progress notifications nor older events (both #20221).
 #[test]
 fn watches_honour_start_revision_across_snapshot_catch_up() {
     need_root();
@@ -275,7 +277,8 @@ fn watches_honour_start_revision_across_snapshot_catch_up() {
             });
             expect_revisions(&mut present, before + 1..=last);
             let response = future.next().unwrap();
-            // After a short cut the old connection delivers some entries before the snapshot, one response for each.
+            // After a short partition, the old connection delivers some entries before the snapshot, each in
+            // its own watch response.
             let newest = events(&response).iter().map(mod_revision).max().unwrap_or(last);
             assert!(
                 newest <= last && events(&response).iter().map(mod_revision).eq(last - 2..=newest),
@@ -289,7 +292,7 @@ fn watches_honour_start_revision_across_snapshot_catch_up() {
     });
 }
 
-/// A leader that was paused answers no read from its old state (20418).
+/// A leader that resumes after a pause serves no stale reads (etcd #20418).
 #[test]
 fn resumed_leader_serves_no_stale_reads() {
     let scratch = Scratch::new();
@@ -305,7 +308,7 @@ fn resumed_leader_serves_no_stale_reads() {
         cluster.pause(leader);
         let value = format!("new {round}");
         put(&short_timeout_client, "k", &value);
-        // They wait in the member's sockets when it wakes up.
+        // These reads are queued in the member's sockets when it resumes.
         let range = json!({"key": base64("k")});
         let results = std::thread::scope(|scope| {
             let reads = [(); 8].map(|()| scope.spawn(|| old.call("kv/range", &range)));

@@ -1,4 +1,4 @@
-//! What v3 has to do with several members: tokens, learners, a member that is cut off, a gateway.
+//! Multi-member v3 tests: auth tokens, learners, quorum loss and the gateway.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -38,7 +38,7 @@ fn token_is_valid_on_all_members_and_leaderless_member_fails_fast() {
         timeout: Duration::from_millis(200),
         ..last.clone()
     };
-    until("a refusal at once", TIMEOUT, || {
+    until("an immediate no-leader error", TIMEOUT, || {
         short_timeout_client
             .put("k", "2")
             .err()

@@ -1,4 +1,4 @@
-//! The v3 API under the nemesis' faults, by the rules of etcd's robustness tests.
+//! Tests the v3 API under random fault injection, checking the same invariants as etcd's robustness tests.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -25,7 +25,7 @@ struct Recording {
     members: Vec<SocketAddr>,
     started: Instant,
     record: Mutex<Record>,
-    /// The last number that was used for a value or a lease.
+    /// Counter for unique values and lease IDs.
     last_id: AtomicU64,
     /// The revision that each member's watcher waits for.
     next: Vec<AtomicI64>,
@@ -105,7 +105,7 @@ impl Recording {
         outcome
     }
 
-    /// Reads a key and writes it on that condition, as Kubernetes does.
+    /// Repeatedly reads a key and updates it with a compare-and-swap on its mod revision, as Kubernetes does.
     fn contend(&self, mut prng: Prng) {
         let mut known = BTreeMap::new();
         while self.clients_running.load(Ordering::Relaxed) {
@@ -122,7 +122,8 @@ impl Recording {
         }
     }
 
-    /// Keeps one lease after the other alive for a while, at any member, and compacts what some watcher has seen.
+    /// Repeatedly grants a lease, renews it for a while through random members, and compacts up to the newest
+    /// watched revision.
     fn lease(&self, mut prng: Prng) {
         let ttl = u64::try_from(TTL.as_micros()).unwrap();
         while self.clients_running.load(Ordering::Relaxed) {
@@ -159,7 +160,7 @@ impl Recording {
         }
     }
 
-    /// Watches everything at one member, and goes on where it was whenever that ends.
+    /// Watches all keys on one member, resuming from the last revision whenever the stream closes.
     fn watch(&self, at: usize) {
         let next = &self.next[at];
         while self.watchers_running.load(Ordering::Relaxed) {
@@ -202,9 +203,9 @@ impl Recording {
         }
     }
 
-    /// Waits until all leases have ended, and all watchers have seen that.
+    /// Waits until all leases have expired and all watchers have caught up.
     fn settle(&self) {
-        let revision = until("the end of all leases", TIMEOUT, || {
+        let revision = until("all leases to expire", TIMEOUT, || {
             let response = self
                 .client(self.members[0])
                 .call("lease/leases", &json!({}))
@@ -222,7 +223,7 @@ impl Recording {
     }
 }
 
-/// Ends the clients, also when a wait fails.
+/// Stops the clients on drop, even if a wait panics.
 struct StopGuard<'a>(&'a Recording);
 
 impl Drop for StopGuard<'_> {
@@ -288,6 +289,6 @@ fn watch_txn_and_lease_guarantees_hold_under_random_faults() {
     );
     assert!(
         revisions >= 10 && !record.min_lease_expiry.is_empty(),
-        "too little has happened"
+        "too few operations"
     );
 }

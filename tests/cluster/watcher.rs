@@ -1,4 +1,4 @@
-//! A watcher that follows one member over its restarts, and notes what it was told and when.
+//! A watcher that follows one member across restarts and records each event with its arrival time.
 
 use std::net::SocketAddr;
 use std::sync::Mutex;
@@ -23,7 +23,7 @@ fn parse_event(json: &Value) -> Event {
     }
 }
 
-/// Asks one member for the next event of one key, again and again, until the last value came or the member left.
+/// Long-polls one key on one member until the final value arrives or the member leaves.
 pub(crate) fn poll(
     address: SocketAddr,
     recording: &Recording,
@@ -41,7 +41,7 @@ pub(crate) fn poll(
             break;
         }
         let target = format!("/v2/keys{POLLED_KEY}?wait=true&waitIndex={next}");
-        // Without an event it gives up after a while, and asks for the same once more.
+        // If no event arrives, the request times out and is retried with the same index.
         let response = request_within(address, "GET", &target, &[], b"", REQUEST_TIMEOUT).ok();
         let received = response.filter(|response| !response.body.is_empty());
         let received = received.filter(|response| [200, 400].contains(&response.status));
@@ -66,7 +66,7 @@ pub(crate) fn poll(
     watch_log
 }
 
-/// Follows one member over its restarts until the end's event came, the member left, or the test is given up.
+/// Streams events from one member across restarts until the end marker arrives, the member leaves or the test aborts.
 pub(crate) fn follow(
     address: SocketAddr,
     recording: &Recording,
@@ -76,7 +76,7 @@ pub(crate) fn follow(
     let mut watch_log = WatchLog::default();
     let mut next = next_index.load(Ordering::Relaxed);
     while !recording.aborted.load(Ordering::Relaxed) {
-        // Told when its process has ended, so that the last answer was read to its end by then.
+        // `left` is set only after the member has exited, so its last response has been fully read by now.
         watch_log.left = *left.lock().unwrap();
         if watch_log.left.is_some() {
             break;

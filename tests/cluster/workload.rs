@@ -1,4 +1,4 @@
-//! Writers and a reader that go from member to member, and the check of what they were told.
+//! A background workload of writers and a reader that fail over between members, and checks of their results.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 use berth_harness::{Cluster, Response, request_within, until};
 use serde_json::Value;
 
-/// How long a client waits for an answer before it goes on with the next member.
+/// Request timeout, after which a client switches to the next member.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A load continues until more writes than this are acknowledged, however busy the machine is.
+/// The workload continues until more than this many writes are acknowledged, however busy the machine is.
 const MIN_WRITES: usize = 50;
-/// Longest wait for those writes after the faults.
+/// Timeout for reaching `MIN_WRITES` after the faults.
 const WRITES_TIMEOUT: Duration = Duration::from_secs(30);
 
 const FORM: [(&str, &str); 1] = [("Content-Type", "application/x-www-form-urlencoded")];
@@ -25,10 +25,10 @@ pub(crate) struct AcknowledgedWrite {
     pub(crate) at: Instant,
 }
 
-/// What happened under a load.
+/// The results of a workload.
 pub(crate) struct Report {
     pub(crate) acknowledged: Vec<AcknowledgedWrite>,
-    /// Quorum reads that were answered.
+    /// Number of successful quorum reads.
     pub(crate) reads: usize,
 }
 
@@ -47,7 +47,7 @@ pub(crate) fn put(address: SocketAddr, target: &str, value: &str) -> Option<u64>
     done.then(|| response.json()["node"]["modifiedIndex"].as_u64().unwrap())
 }
 
-/// Writes new keys, and a counter, until told to stop.
+/// Writes new keys and a counter until `stop` is set.
 fn run_writer(
     clients: &[SocketAddr],
     writer: usize,
@@ -76,7 +76,8 @@ fn run_writer(
     acknowledged
 }
 
-/// Reads a counter with a quorum at one member after the other: it never goes back. Gives the answered reads.
+/// Quorum-reads a counter from each member in turn and asserts that it is monotonic. Returns the number of
+/// successful reads.
 fn run_reader(clients: &[SocketAddr], stop: &AtomicBool) -> usize {
     let (mut reads, mut newest, mut member) = (0, (0, 0), 0);
     while !stop.load(Ordering::Relaxed) {
@@ -110,7 +111,7 @@ pub(crate) fn under_load(clients: &[SocketAddr], faults: impl FnOnce()) -> Repor
             .map(|writer| scope.spawn(move || run_writer(clients, writer, stop, count)))
             .collect();
         let reader = scope.spawn(move || run_reader(clients, stop));
-        // The others end also when the faults panic.
+        // Stop the workers even if `faults` panics.
         let done = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             faults();
             until("enough acknowledged writes", WRITES_TIMEOUT, || {
@@ -130,11 +131,12 @@ pub(crate) fn under_load(clients: &[SocketAddr], faults: impl FnOnce()) -> Repor
 }
 
 impl Report {
-    /// Every acknowledged key is there at every member, as of the index that was told, and no index was given twice.
+    /// Asserts that every member has every acknowledged key at its acknowledged index, and that no index was
+    /// assigned twice.
     pub(crate) fn check(&self, cluster: &Cluster) {
         assert!(
             self.acknowledged.len() > MIN_WRITES,
-            "hardly anything was written: {}",
+            "too few writes: {}",
             self.acknowledged.len()
         );
         let mut indices: Vec<u64> = self.acknowledged.iter().map(|write| write.index).collect();
@@ -162,7 +164,7 @@ impl Report {
         }
     }
 
-    /// The longest time without an acknowledged write between each of these moments and the next.
+    /// The longest write outage in each interval between consecutive timestamps.
     pub(crate) fn gaps(&self, timestamps: &[Instant]) -> Vec<Duration> {
         let end = self.acknowledged.last().map(|write| write.at);
         let ends = timestamps.iter().skip(1).copied().chain(end);

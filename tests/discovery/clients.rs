@@ -1,4 +1,4 @@
-//! Clients of the store, one on each host. One that has ended begins anew.
+//! Supervises one store client per host, restarting any that exits.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -10,27 +10,27 @@ use std::time::Duration;
 use berth_harness::{Berth, Process};
 use nix::sys::signal::Signal;
 
-/// Between two looks at the clients.
+/// Interval between checks of the client processes.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Dropping them ends them.
+/// The supervised client processes. They are stopped on drop.
 #[derive(Debug)]
 pub(crate) struct Clients {
     all: Arc<Mutex<Vec<Process>>>,
-    /// Nothing is sent: its end is the signal.
+    /// Never sent on; dropping it stops the thread.
     stop_sender: Option<Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
-/// What is done with the clients at each look, before those that have ended begin anew.
+/// Callback run on the clients at each poll, before exited ones are restarted.
 pub(crate) type PollHook = Box<dyn FnMut(&mut [Process]) + Send>;
 
 impl Clients {
-    /// Starts a client by each of these words, which write to these files.
+    /// Starts one client per command line, each logging to the corresponding file.
     pub(crate) fn start(commands: Vec<Vec<String>>, logs: Vec<PathBuf>, mut on_poll: PollHook) -> Clients {
         let count = commands.len();
         let spawn = move |at: usize| {
-            // What the one before has said does not count for this one.
+            // Discard the previous process's output.
             drop(std::fs::remove_file(&logs[at]));
             let mut client = Command::new("ip");
             Process::start(client.args(&commands[at]), &logs[at])
@@ -57,16 +57,16 @@ impl Clients {
         }
     }
 
-    /// Something happens to the client of a host.
+    /// Sends a signal to a host's client.
     pub(crate) fn signal(&self, host: u8, signal: Signal) {
         locked(&self.all)[usize::from(host)].signal(signal);
     }
 
-    /// Ends all of them.
+    /// Stops all clients.
     pub(crate) fn stop(&mut self) {
         self.stop_sender = None;
         if let Some(thread) = self.thread.take() {
-            // A test that fails says why by itself.
+            // Ignore the result: a panic has already printed its message.
             drop(thread.join());
         }
         let mut clients = locked(&self.all);
@@ -88,7 +88,8 @@ fn locked(clients: &Mutex<Vec<Process>>) -> MutexGuard<'_, Vec<Process>> {
     clients.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The words after `ip` for a client in a network namespace. `ip netns exec` becomes the client, so that signals reach it.
+/// The `ip` arguments that run a client in a network namespace. `ip netns exec` execs the client, so signals
+/// reach it directly.
 pub(crate) fn on_host(berth: &Berth, host: &str, stores: &str, args: &[&str]) -> Vec<String> {
     let client = ["netns", "exec", host, berth.program().to_str().unwrap()];
     let all = [&client[..], &["--endpoints", stores], args].concat();

@@ -1,4 +1,5 @@
-//! Clients on every host that stand for one election, and are killed, stopped and cut off: no two say at once that they lead.
+//! One election candidate per host is killed, paused and partitioned at random. No two may claim leadership
+//! at the same time.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,14 +10,13 @@ use nix::sys::signal::Signal;
 
 use crate::clients::{Clients, on_host};
 
-/// Seconds that a leader has without a renewal. The last quarter is what a busy machine may take until it has said that it leads no
-/// longer.
+/// Leader TTL in seconds. The last quarter is the margin for a busy machine to report that leadership is lost.
 const TTL: &str = "8";
 
-/// A client that stood still finds out in this time what it has missed, and does nothing before.
+/// Grace period for a resumed client to notice what it missed while paused. It takes no action before that.
 const RESUME_GRACE: Duration = Duration::from_secs(2);
 
-/// The clients, one for each host.
+/// The election candidates, one per host.
 #[derive(Debug)]
 pub(crate) struct Candidates {
     clients: Clients,
@@ -24,17 +24,17 @@ pub(crate) struct Candidates {
     _scratch: Scratch,
 }
 
-/// What the clients said so far.
+/// The leadership claims observed so far.
 #[derive(Debug, Default)]
 struct LeaderLog {
-    /// One after the other.
+    /// The successive leaders.
     leaders: Vec<String>,
-    /// Two at a time, with all that they had said.
+    /// The full output of clients that claimed leadership simultaneously.
     conflicts: Vec<String>,
 }
 
 impl Candidates {
-    /// Starts a client in each of these network namespaces, which has that name in the election.
+    /// Starts a candidate in each network namespace, named after the namespace.
     pub(crate) fn start(berth: &Berth, hosts: &[String], stores: &str) -> Candidates {
         let scratch = Scratch::new();
         let logs: Vec<PathBuf> = hosts.iter().map(|host| scratch.join(host)).collect();
@@ -53,18 +53,18 @@ impl Candidates {
         }
     }
 
-    /// Something happens to the client of a host, who may lead.
+    /// Sends a signal to a host's candidate, which may be the leader.
     pub(crate) fn signal(&self, host: u8, signal: Signal) {
         self.clients.signal(host, signal);
     }
 
-    /// Ends all clients; gives how often another one led.
+    /// Stops all candidates and returns the number of leader changes.
     pub(crate) fn finish(mut self) -> usize {
         self.clients.stop();
         let leader_log = self.leader_log.lock().unwrap_or_else(PoisonError::into_inner);
         assert!(
             leader_log.conflicts.is_empty(),
-            "two led at once:\n{}",
+            "two leaders at the same time:\n{}",
             leader_log.conflicts.join("\n")
         );
         leader_log.leaders.len()
@@ -72,7 +72,7 @@ impl Candidates {
 }
 
 impl LeaderLog {
-    /// Each client is asked twice: what it says both times held in between, when the others were asked.
+    /// Samples each client twice: a claim that is unchanged also held while the other clients were sampled.
     fn observe(&mut self, names: &[String], clients: &mut [Process], paused_at: &mut [Option<Instant>]) {
         let mut sample = || {
             let all = names.iter().zip(clients.iter_mut()).zip(paused_at.iter_mut());
@@ -97,7 +97,7 @@ impl LeaderLog {
     }
 }
 
-/// All that a client has said, if it is that it leads.
+/// The client's full output if it currently claims to be the leader.
 fn leadership_claim(
     name: &str,
     names: &[String],
@@ -115,6 +115,6 @@ fn leadership_claim(
     }
     let output = client.output();
     let is_status_line =
-        |line: &&str| names.iter().any(|name| name == line) || line.contains(" leads no longer");
+        |line: &&str| names.iter().any(|name| name == line) || line.contains(" is no longer the leader");
     (output.lines().rfind(is_status_line) == Some(name)).then_some(output)
 }

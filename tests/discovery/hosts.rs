@@ -1,4 +1,4 @@
-//! Three hosts on a network of their own, each with a member of one store and an engine.
+//! Three hosts on a private network, each running a store member and an engine.
 
 use std::net::{IpAddr, SocketAddr};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -10,21 +10,21 @@ use serde_json::Value;
 use crate::elections::Candidates;
 use crate::locks::Contenders;
 
-/// How many hosts there are: one may be lost.
+/// Number of hosts; tolerates the loss of one.
 pub(crate) const HOSTS: u8 = 3;
 
-/// Where DNS answers on each host: its member, and its engine.
+/// The DNS ports of each host's member and engine.
 const MEMBER_DNS_PORT: u16 = 5300;
 const ENGINE_DNS_PORT: u16 = 5301;
 const JSON: [(&str, &str); 1] = [("Content-Type", "application/json")];
 
-/// Seconds that a key lives without its engine. Few make a short test; with `BERTH_TEST_FULL` it is the default, for an engine whose
-/// member falls silent needs some seconds for another one, and then some for all of its keys.
+/// Registration TTL in seconds, short to keep the test fast. `BERTH_TEST_FULL` uses the default TTL, because
+/// an engine needs several seconds to fail over from an unresponsive member and then renew all its keys.
 pub(crate) fn ttl() -> u64 {
     rounds(5, 30)
 }
 
-/// What is wrong with a host. A member that is down, and a host that is cut off, are one at a time: the others are a majority.
+/// A host's active faults. At most one host is partitioned or has its member down at a time, which preserves quorum.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct HostFaults {
     pub(crate) engine_down: bool,
@@ -38,7 +38,7 @@ struct Host {
     faults: HostFaults,
 }
 
-/// Dropping them removes everything.
+/// The test hosts. Everything is torn down on drop.
 pub(crate) struct Hosts {
     hosts: Vec<Host>,
     cluster: Cluster,
@@ -100,20 +100,20 @@ impl Hosts {
         self.hosts[usize::from(host)].faults
     }
 
-    /// Whether no member is down or cut off, so that one may be.
+    /// Whether all members are up and connected, so that one may fail.
     pub(crate) fn may_lose_one(&self) -> bool {
         self.hosts
             .iter()
             .all(|host| !host.faults.member_down && !host.faults.isolated)
     }
 
-    /// Whether what runs there is to be found.
+    /// Whether the host's containers should be discoverable.
     pub(crate) fn is_discoverable(&self, host: u8) -> bool {
         let faults = self.faults(host);
         !faults.engine_down && !faults.isolated
     }
 
-    /// Who answers for services now, by HTTP and by DNS. A host that is cut off tells what it knew, and is not asked.
+    /// The HTTP and DNS servers to query now. Partitioned hosts are excluded, because they serve stale data.
     pub(crate) fn servers(&self) -> (Vec<SocketAddr>, Vec<SocketAddr>) {
         let (mut http, mut dns) = (Vec::new(), Vec::new());
         for host in (0..HOSTS).filter(|host| !self.faults(*host).isolated) {
@@ -129,24 +129,24 @@ impl Hosts {
         (http, dns)
     }
 
-    /// Starts clients on all hosts that take turns at a lock.
+    /// Starts a client on each host, all contending for one lock.
     pub(crate) fn start_lock_clients(&self, berth: &Berth) -> Contenders {
         let hosts: Vec<String> = (0..HOSTS).map(|host| self.lan.host(host)).collect();
         Contenders::start(berth, &hosts, &urls(&self.cluster))
     }
 
-    /// Starts clients on all hosts that stand for an election.
+    /// Starts an election candidate on each host.
     pub(crate) fn start_candidates(&self, berth: &Berth) -> Candidates {
         let hosts: Vec<String> = (0..HOSTS).map(|host| self.lan.host(host)).collect();
         Candidates::start(berth, &hosts, &urls(&self.cluster))
     }
 
-    /// Runs `work` where every host is reached.
+    /// Runs `work` in a network namespace that can reach every host.
     pub(crate) fn within<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
         self.lan.on_bridge(work)
     }
 
-    /// Asks an engine that is up.
+    /// Sends a Docker API request to a running engine.
     pub(crate) fn request(&self, host: u8, method: &str, target: &str, body: &str) -> Value {
         let target = format!("/v1.41{target}");
         let response = request_unix(&self.socket(host), method, &target, &JSON, body.as_bytes()).unwrap();
@@ -169,7 +169,7 @@ impl Hosts {
             .unwrap()
     }
 
-    /// An engine ends; its containers run on.
+    /// Stops or kills an engine; its containers keep running.
     pub(crate) fn stop_engine(&mut self, host: u8, killed: bool) {
         let entry = &mut self.hosts[usize::from(host)];
         entry.faults.engine_down = true;
@@ -181,7 +181,7 @@ impl Hosts {
         }
     }
 
-    /// A member ends.
+    /// Stops or kills a member.
     pub(crate) fn stop_member(&mut self, host: u8, killed: bool) {
         self.hosts[usize::from(host)].faults.member_down = true;
         if killed {
@@ -191,13 +191,13 @@ impl Hosts {
         }
     }
 
-    /// Nobody hears a host any more.
+    /// Partitions a host from the network.
     pub(crate) fn isolate(&mut self, host: u8) {
         self.hosts[usize::from(host)].faults.isolated = true;
         self.lan.isolate(host);
     }
 
-    /// Whatever is wrong with a host is over.
+    /// Heals all faults of a host.
     pub(crate) fn heal(&mut self, host: u8) {
         let entry = &mut self.hosts[usize::from(host)];
         let faults = std::mem::take(&mut entry.faults);
@@ -217,7 +217,7 @@ impl Hosts {
         }
     }
 
-    /// Stops all engines with their containers, and fails when anything of them is left.
+    /// Stops all engines and their containers, and fails if any resources leaked.
     pub(crate) fn finish(mut self) {
         for host in 0..HOSTS {
             let engine = self.hosts[usize::from(host)].engine.as_mut().unwrap();
@@ -232,10 +232,10 @@ impl Hosts {
 impl Drop for Hosts {
     fn drop(&mut self) {
         for host in 0..HOSTS {
-            // An engine is removed where it runs. After a failed start there are fewer.
+            // Each engine is torn down in its own network namespace. After a failed start, some hosts are missing.
             let entry = self.hosts.get_mut(usize::from(host));
             let engine = entry.and_then(|entry| entry.engine.take());
-            // One that cannot be removed must not keep the others.
+            // A panic in one teardown must not prevent the others.
             let removed = catch_unwind(AssertUnwindSafe(|| self.lan.on_host(host, || drop(engine))));
             if removed.is_err() {
                 println!("the engine of host {host} was not removed");

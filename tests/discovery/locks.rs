@@ -1,4 +1,5 @@
-//! Clients on every host that take turns at one lock, and are killed, stopped and cut off: no two of their commands run at once.
+//! One client per host contends for a lock while being killed, paused and partitioned. No two of their
+//! commands may run at the same time.
 
 use std::path::PathBuf;
 
@@ -7,12 +8,13 @@ use nix::sys::signal::Signal;
 
 use crate::clients::{Clients, on_host};
 
-/// What a client runs while it holds the lock. The kernel gives up the file's lock when the last process that has it open has ended,
-/// and so tells of any that outlives its turn. Arguments: that file, one for the turns, one for two at once.
+/// The script run under the lock. Its `flock` is held until the last process with the file open exits, which
+/// exposes any process that outlives the lock. Arguments: the `flock` file, the acquisition log and the
+/// overlap log.
 const CRITICAL_SECTION: &str = r#"flock --nonblock --conflict-exit-code 9 "$0" sh -c 'echo $BERTH_LOCK_INDEX >>"$0"; setsid sleep 1' "$1"
 [ $? != 9 ] || echo $BERTH_LOCK_INDEX >>"$2""#;
 
-/// The clients, one for each host.
+/// The lock clients, one per host.
 #[derive(Debug)]
 pub(crate) struct Contenders {
     clients: Clients,
@@ -43,19 +45,19 @@ impl Contenders {
         }
     }
 
-    /// Something happens to the client of a host, who may hold the lock.
+    /// Sends a signal to a host's client, which may hold the lock.
     pub(crate) fn signal(&self, host: u8, signal: Signal) {
         self.clients.signal(host, signal);
     }
 
-    /// Ends all clients; gives the number of turns.
+    /// Stops all clients and returns the number of lock acquisitions.
     pub(crate) fn finish(mut self) -> usize {
         self.clients.stop();
         let read = |name: &str| std::fs::read_to_string(self.scratch.join(name)).unwrap_or_default();
         let overlaps = read("both");
         assert!(
             overlaps.is_empty(),
-            "these ran beside another holder of the lock:\n{overlaps}"
+            "these lock holders overlapped with another:\n{overlaps}"
         );
         let acquisitions: Vec<u64> = read("turns").lines().map(|line| line.parse().unwrap()).collect();
         assert!(

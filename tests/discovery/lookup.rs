@@ -1,4 +1,5 @@
-//! What HTTP and DNS say about services, and one who asks all the time whether an address is another service's.
+//! Service lookups over HTTP and DNS, and a background prober that detects responses containing another
+//! service's address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -14,18 +15,18 @@ use serde_json::Value;
 
 use crate::owners::{Owners, foreign_addresses};
 
-/// The addresses of each name that has any.
+/// Maps each resolvable name to its addresses.
 pub(crate) type AddressesByName = BTreeMap<String, BTreeSet<IpAddr>>;
 
-/// A server that does not answer in this time is asked again, or counts as one that says nothing.
+/// Lookup timeout, after which the server is retried or treated as unresponsive.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Between two questions of a watchman: what is measured has processors to share with it.
+/// Interval between probes, which share the CPUs with the system under test.
 const PROBE_INTERVAL: Duration = Duration::from_millis(2);
-/// Of 256 questions so many are for the list of a member.
+/// Of every 256 probes, this many are HTTP listings; the rest are DNS queries.
 const HTTP_PROBES_PER_256: u8 = 8;
 
-/// What a member lists; none if it does not answer.
+/// The services that a member lists, or `None` if it does not respond.
 pub(crate) fn lookup_http(member: SocketAddr) -> Option<AddressesByName> {
     let target = "/v2/keys/services?recursive=true";
     let response = request_within(member, "GET", target, &[], b"", REQUEST_TIMEOUT).ok()?;
@@ -44,7 +45,7 @@ pub(crate) fn lookup_http(member: SocketAddr) -> Option<AddressesByName> {
     Some(found)
 }
 
-/// The addresses that a server gives for a service; none if it does not answer, or knows nothing yet.
+/// Resolves a service over DNS. Returns `None` if the server does not respond or has no data yet (SERVFAIL).
 pub(crate) fn lookup_dns(server: SocketAddr, service: &str) -> Option<BTreeSet<IpAddr>> {
     let mut query = Message::new(fastrand::u16(..), MessageType::Query, OpCode::Query);
     let name = Name::from_ascii(format!("{service}.berth.")).unwrap();
@@ -76,7 +77,7 @@ pub(crate) fn lookup_dns(server: SocketAddr, service: &str) -> Option<BTreeSet<I
     Some(addresses)
 }
 
-/// Whom to ask about which names.
+/// The servers and names to probe.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ProbeTargets {
     pub(crate) http: Vec<SocketAddr>,
@@ -84,25 +85,25 @@ pub(crate) struct ProbeTargets {
     pub(crate) names: Vec<String>,
 }
 
-/// One who asks all the time. Dropping it ends it.
+/// A background thread that continuously looks up services. It stops on drop.
 #[derive(Debug)]
 pub(crate) struct Prober {
     targets: Arc<Mutex<ProbeTargets>>,
-    /// Nothing is sent: its end is the signal.
+    /// Never sent on; dropping it stops the thread.
     stop_sender: Option<Sender<()>>,
     thread: Option<JoinHandle<ProbeResults>>,
 }
 
-/// What a watchman saw.
+/// The prober's results.
 #[derive(Debug, Default)]
 pub(crate) struct ProbeResults {
     pub(crate) responses: u64,
-    /// Answers that named another service's address.
+    /// Responses that contained another service's address.
     pub(crate) wrong_addresses: Vec<String>,
 }
 
 impl Prober {
-    /// To be called where all servers are reached.
+    /// Must be called in a network namespace that can reach all servers.
     pub(crate) fn start(owners: Owners) -> Prober {
         let targets = Arc::new(Mutex::new(ProbeTargets::default()));
         let (stop_sender, stop_receiver) = channel();
@@ -139,12 +140,12 @@ impl Prober {
 impl Drop for Prober {
     fn drop(&mut self) {
         self.stop_sender = None;
-        // A test that fails says why by itself.
+        // Ignore the result: a panic has already printed its message.
         drop(self.thread.take().map(JoinHandle::join));
     }
 }
 
-/// Asks one of them something.
+/// Sends one random lookup to a random server and checks the response.
 fn probe_once(targets: &ProbeTargets, owners: &Owners, results: &mut ProbeResults) {
     let before = owners.snapshot();
     let responses: AddressesByName = if fastrand::u8(..) < HTTP_PROBES_PER_256 {
@@ -159,7 +160,7 @@ fn probe_once(targets: &ProbeTargets, owners: &Owners, results: &mut ProbeResult
     for (name, response) in responses {
         results.responses += 1;
         let wrong_addresses = foreign_addresses(&name, &response, &before, &after).into_iter();
-        let line = |(address, owner)| format!("{name} was said to be at {address}, which is {owner:?}");
+        let line = |(address, owner)| format!("{name} resolved to {address}, which belongs to {owner:?}");
         results.wrong_addresses.extend(wrong_addresses.map(line));
     }
 }

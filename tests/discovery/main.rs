@@ -1,7 +1,8 @@
-//! Service discovery on three hosts that fail: engines, members, hosts, containers, holders of a lock and leaders of an election end at
-//! random. HTTP and DNS tell the truth, and no two hold the lock or lead at once.
-#![allow(clippy::print_stdout, reason = "a test says what it measured")]
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on says so by a panic")]
+//! Chaos test of service discovery on three hosts: engines, members, hosts, containers, lock holders and
+//! election leaders fail at random. HTTP and DNS lookups must be correct, and there is never more than one
+//! lock holder or leader.
+#![allow(clippy::print_stdout, reason = "tests print their measurements")]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod clients;
 mod elections;
@@ -18,10 +19,10 @@ use berth_harness::{Berth, need_root, rounds};
 use hosts::{HOSTS, Hosts};
 use scenario::Scenario;
 
-/// How long things go wrong, and with `BERTH_TEST_FULL`.
+/// Duration of fault injection; the second value applies with `BERTH_TEST_FULL`.
 const DURATION: Duration = Duration::from_secs(6);
 const FULL_RUN_DURATION: Duration = Duration::from_secs(600);
-/// Containers on each host, and with `BERTH_TEST_FULL`: 200 in all.
+/// Containers per host. With `BERTH_TEST_FULL` there are about 200 in total.
 const CONTAINERS: usize = 3;
 const FULL_RUN_CONTAINERS: usize = 67;
 
@@ -37,7 +38,7 @@ fn names_resolve_to_running_containers_under_random_faults() {
     let mut scenario = Scenario::new(&berth(), hosts, seed, rounds(CONTAINERS, FULL_RUN_CONTAINERS));
     scenario.start_containers();
     scenario.settle();
-    // The first member of every engine's list, which all of them follow by now, falls silent.
+    // Partition the first member in the endpoint list, which all engines are using by now.
     scenario.isolate(0);
     scenario.settle();
     scenario.heal(0);

@@ -1,17 +1,18 @@
-//! Whose an address is for certain, at this very moment.
+//! Tracks which container is currently known to own each IP address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// A running container: its id, and the names it is found by.
+/// A running container's ID and the names that resolve to it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Owner {
     pub(crate) id: String,
     pub(crate) names: BTreeSet<String>,
 }
 
-/// The owners of addresses. One is noted after its start, and forgotten before its end, so that it is in between what is noted.
+/// Maps addresses to containers. An entry is added after the container starts and removed before it stops, so
+/// every entry is accurate.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Owners(Arc<Mutex<BTreeMap<IpAddr, Owner>>>);
 
@@ -33,7 +34,7 @@ impl Owners {
     }
 }
 
-/// Addresses in the answer about a name that were another service's from before the question until after the answer.
+/// The addresses in a lookup response that belonged to another service for the whole duration of the lookup.
 pub(crate) fn foreign_addresses(
     name: &str,
     response: &BTreeSet<IpAddr>,

@@ -1,4 +1,4 @@
-//! What goes wrong, in an order that a seed gives, and the wait until every name tells the truth again.
+//! Injects a seeded random sequence of faults and waits until every name resolves correctly again.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,14 +15,14 @@ use crate::locks::Contenders;
 use crate::lookup::{AddressesByName, ProbeResults, ProbeTargets, Prober, lookup_dns, lookup_http};
 use crate::owners::{Owner, Owners};
 
-/// What a machine with other things to do may add.
+/// Extra time allowed for a busy machine.
 const BUSY_MARGIN: Duration = Duration::from_secs(20);
-/// Most things that go wrong between two quiet points.
+/// Maximum number of faults between two convergence checks.
 const MAX_FAULTS_PER_ROUND: usize = 4;
-/// Instances of a service: few enough for one datagram.
+/// Instances per service: few enough to fit in one DNS datagram.
 const INSTANCES: usize = 10;
 
-/// In this time every name tells the truth after whatever happened.
+/// The guaranteed time for all names to resolve correctly after any fault.
 fn convergence_limit() -> Duration {
     Duration::from_secs(ttl() + 1)
 }
@@ -37,7 +37,7 @@ struct Container {
     address: Option<IpAddr>,
 }
 
-/// What happened so far.
+/// The state of a running fault scenario.
 pub(crate) struct Scenario {
     prober: Prober,
     contenders: Contenders,
@@ -45,23 +45,23 @@ pub(crate) struct Scenario {
     hosts: Hosts,
     random: fastrand::Rng,
     containers: Vec<Container>,
-    /// Containers that there are to be, about.
+    /// The approximate number of containers to maintain.
     target_count: usize,
     created: usize,
-    /// Names that led somewhere at the last quiet point.
+    /// Names that resolved at the last convergence check.
     known_names: BTreeSet<String>,
     owners: Owners,
     times: Vec<Duration>,
     fault_counts: BTreeMap<&'static str, usize>,
 }
 
-/// How an answer differs from what should be.
+/// The latest mismatch between a lookup and the expected addresses.
 #[derive(Default)]
 struct Difference(RefCell<String>);
 
 impl fmt::Display for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the truth: {}", self.0.borrow())
+        write!(f, "correct lookups: {}", self.0.borrow())
     }
 }
 
@@ -121,7 +121,7 @@ impl Scenario {
         self.start_container(self.containers.len() - 1);
     }
 
-    /// Starts a container that does not run.
+    /// Starts a stopped container.
     fn start_container(&mut self, at: usize) {
         let Container { host, id, .. } = &self.containers[at];
         self.hosts
@@ -129,7 +129,7 @@ impl Scenario {
         self.record_address(at);
     }
 
-    /// A container runs, maybe at another address than before.
+    /// Records a started container's address, which may have changed.
     fn record_address(&mut self, at: usize) {
         let container = &mut self.containers[at];
         let address = self.hosts.address(container.host, &container.id);
@@ -139,7 +139,7 @@ impl Scenario {
         self.owners.insert(address, Owner { id, names });
     }
 
-    /// Asks the engine for what ends a container.
+    /// Sends the engine a stop, kill, restart or remove request for a container.
     fn stop_container(&mut self, at: usize, method: &str, path_suffix: &str) {
         let container = &mut self.containers[at];
         if let Some(address) = container.address.take() {
@@ -149,7 +149,7 @@ impl Scenario {
         self.hosts.request(container.host, method, &target, "");
     }
 
-    /// Some things go wrong, one after the other.
+    /// Injects a few random faults in sequence.
     pub(crate) fn inject_faults(&mut self) {
         for _ in 0..self.random.usize(1..=MAX_FAULTS_PER_ROUND) {
             let fault = if self.random.bool() {
@@ -164,7 +164,7 @@ impl Scenario {
         }
     }
 
-    /// Whoever may hold the lock is killed, or stands still until the next time.
+    /// Kills a random lock client, or pauses it until the next round.
     fn disturb_lock(&mut self) -> &'static str {
         for host in 0..HOSTS {
             self.contenders.signal(host, Signal::SIGCONT);
@@ -172,13 +172,13 @@ impl Scenario {
         let (host, signal) = self.victim();
         self.contenders.signal(host, signal);
         if signal == Signal::SIGKILL {
-            "client of the lock killed"
+            "lock client killed"
         } else {
-            "client of the lock stopped"
+            "lock client stopped"
         }
     }
 
-    /// The same for whoever may lead.
+    /// Kills a random election candidate, or pauses it until the next round.
     fn disturb_election(&mut self) -> &'static str {
         for host in 0..HOSTS {
             self.candidates.signal(host, Signal::SIGCONT);
@@ -263,22 +263,22 @@ impl Scenario {
             }
             _ => {
                 self.heal(host);
-                "host mended"
+                "host recovered"
             }
         }
     }
 
-    /// Nobody hears a host any more.
+    /// Partitions a host from the network.
     pub(crate) fn isolate(&mut self, host: u8) {
         self.hosts.isolate(host);
     }
 
-    /// Whatever is wrong with a host is over.
+    /// Heals all faults of a host.
     pub(crate) fn heal(&mut self, host: u8) {
         self.hosts.heal(host);
     }
 
-    /// What every name should lead to.
+    /// The addresses that each name should resolve to.
     fn expected_addresses(&self) -> AddressesByName {
         let mut expected_addresses = AddressesByName::new();
         let found = |container: &&Container| self.hosts.is_discoverable(container.host);
@@ -296,7 +296,7 @@ impl Scenario {
         expected_addresses
     }
 
-    /// Nothing happens until everybody who is asked tells the truth about every name.
+    /// Waits until every reachable HTTP and DNS server resolves every name correctly.
     pub(crate) fn settle(&mut self) {
         let started = Instant::now();
         let expected_addresses = self.expected_addresses();
@@ -336,14 +336,14 @@ impl Scenario {
         self.known_names = expected_addresses.into_keys().collect();
     }
 
-    /// What happened, and how long it took until that was known everywhere.
+    /// Summarizes the injected faults and convergence times.
     pub(crate) fn report(&self) -> String {
         let mut times = self.times.clone();
         times.sort_unstable();
         let convergence_limit = convergence_limit();
         let late = times.iter().filter(|time| **time > convergence_limit).count();
         format!(
-            "{} quiet points, the truth after {:?} (median) to {:?}, {late} later than {convergence_limit:?}; {:?}",
+            "{} rounds, converged after {:?} (median) to {:?}, {late} later than {convergence_limit:?}; {:?}",
             times.len(),
             times[times.len() / 2],
             times[times.len() - 1],
@@ -351,17 +351,17 @@ impl Scenario {
         )
     }
 
-    /// Removes everything, and fails if any answer named another service's address.
+    /// Tears everything down, and fails if any lookup returned another service's address.
     pub(crate) fn finish(self) {
         let acquisitions = self.contenders.finish();
         let leaders = self.candidates.finish();
-        println!("{acquisitions} turns at the lock, {leaders} leaders");
+        println!("{acquisitions} lock acquisitions, {leaders} leaders");
         assert!(acquisitions > 0 && leaders > 0);
         let ProbeResults {
             responses,
             wrong_addresses,
         } = self.prober.stop();
-        println!("{responses} answers in between");
+        println!("{responses} background lookups");
         self.hosts.finish();
         assert!(responses > 0);
         assert!(wrong_addresses.is_empty(), "{}", wrong_addresses.join("\n"));

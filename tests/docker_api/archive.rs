@@ -1,4 +1,4 @@
-//! Files in and out of containers: cp, diff, export.
+//! Tests `docker cp`, `docker diff` and `docker export`.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -59,7 +59,7 @@ fn files_are_copied_both_ways() {
             assert_eq!(read_text(&here.join(format!("renamed-{name}"))), "one");
             out("/data/sub/deep", &format!("deep-{name}"));
             assert_eq!(read_text(&here.join(format!("deep-{name}"))), "two");
-            // A link of the image is followed inside of it.
+            // A symlink in the image is resolved inside the container.
             out("/www/.", &format!("www-{name}"));
             assert!(here.join(format!("www-{name}/index.html")).exists());
             assert_fails(
@@ -162,7 +162,7 @@ fn changes_are_listed_and_everything_is_exported() {
     });
 }
 
-/// Sends an archive to the API and gives the status code and the answer.
+/// Uploads a tar archive through the API and returns the response body and status code.
 fn put(bench: &TestBench, container: &str, path: &str, archive: &[u8]) -> String {
     let file = bench.scratch.join("hostile.tar");
     fs::write(&file, archive).unwrap();
@@ -178,7 +178,8 @@ fn put(bench: &TestBench, container: &str, path: &str, archive: &[u8]) -> String
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// By hand: libraries refuse to write names that lead out. Type, name and content or link.
+/// Builds a tar archive by hand, because libraries reject path traversal. Each entry is a type, a name, and
+/// the content or link target.
 fn archive(entries: &[(u8, &str, &str)]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for (kind, name, content) in entries {
@@ -238,18 +239,18 @@ fn malicious_archives_and_symlinks_cannot_escape_container() {
         let response = put(&bench, "box", "/tmp", &archive(&entries));
         if !bench
             .engine
-            .differs("dockerd takes hostile names as names inside")
+            .differs("dockerd resolves escaping paths inside the container")
         {
             assert!(response.ends_with(" 400"), "{name}: {response}");
         }
     }
     assert!(!Path::new("/tmp/berth-escaped").exists());
-    // Links of the container lead to places of the container.
+    // The container's symlinks resolve within its root filesystem.
     let response = put(&bench, "box", "/out", &archive(&[(FILE, "inside", "x")]));
     assert!(response.ends_with(" 200"), "{response}");
     if !bench
         .engine
-        .differs("what dockerd 20.10 takes for a link is not seen behind it")
+        .differs("with dockerd 20.10, files uploaded to a symlink do not appear at its target")
     {
         let inside = format!("{target}/inside");
         assert_eq!(docker.ok(&["exec", "box", "cat", &inside]), "x");

@@ -1,4 +1,4 @@
-//! Berth's own commands for containers: what they print is what docker's client prints, on the same engine.
+//! The `berth` container commands print the same output as the Docker CLI against the same engine.
 
 use std::fs;
 use std::process::{Command, Stdio};
@@ -8,7 +8,7 @@ use berth_harness::{CommandOutput, run, until};
 use crate::terminal::{PtyClient, TIMEOUT};
 use crate::{TestBench, berth, skip_on_reference};
 
-/// A command of berth on the bench's engine.
+/// Builds a `berth` command that targets the test engine.
 fn command(bench: &TestBench, args: &[&str]) -> Command {
     let mut command = berth().command(&["--host", &bench.engine.host()]);
     command.args(args).stdin(Stdio::null());
@@ -19,7 +19,7 @@ fn run_berth(bench: &TestBench, args: &[&str]) -> CommandOutput {
     run(&mut command(bench, args), TIMEOUT)
 }
 
-/// Both clients say the same to these words.
+/// Asserts that `berth` and `docker` print the same output for these arguments.
 fn assert_same_output(bench: &TestBench, args: &[&str]) -> String {
     let text = run_berth(bench, args).ok().to_owned();
     assert_eq!(text, bench.docker.ok(args), "{args:?}");
@@ -38,14 +38,14 @@ fn interactive_tty_sessions_work() {
     shell.send_keys("echo size: $(busybox stty size)\r");
     shell.expect_output("size: 31 97\r");
     shell.resize(21, 65);
-    // The shell hears of it when the engine has told it.
+    // The resize reaches the shell asynchronously through the engine, so poll for it.
     shell.send_keys("until test \"$(busybox stty size)\" = '21 65'; do :; done; echo now $((20+1))\r");
     shell.expect_output("\r\nnow 21\r");
-    // Printed by the process that is to be interrupted: Ctrl-C is lost before that has the terminal.
+    // The process to be interrupted prints the marker itself: Ctrl-C would be lost until it is in the foreground.
     shell.send_keys("sh -c 'echo go; exec sleep 100'\r");
     shell.expect_output("\r\ngo\r");
     shell.send_keys("\u{3}");
-    // What is typed before the shell is back goes with the interrupted line.
+    // Wait for the prompt: earlier input is discarded with the interrupted line.
     shell.expect_output("^C\r\n/ # ");
     shell.send_keys("echo $((40+2))\r");
     shell.expect_output("\r\n42\r");
@@ -55,7 +55,7 @@ fn interactive_tty_sessions_work() {
     assert_eq!(bench.docker.ok(&running), "true");
 
     let mut again = spawn_in_pty(&["attach", "--detach-keys", "ctrl-a", "shell"]);
-    // The usual keys are keys like others now.
+    // With custom detach keys, Ctrl-P Ctrl-Q is ordinary input.
     again.send_keys("echo $((50+4))\r");
     again.expect_output("\r\n54\r");
     again.send_keys("\u{10}\u{11}\u{3}echo $((50+5))\r");
@@ -141,7 +141,7 @@ fn commands_run_in_containers_without_a_terminal() {
     bench.finish();
 }
 
-/// Lines that both clients answer alike.
+/// Commands for which `berth` and `docker` print identical output.
 const SAME_OUTPUT_COMMANDS: &[&str] = &[
     "port web 80",
     "port web 81/udp",
@@ -202,7 +202,7 @@ fn output_matches_docker_cli() {
         lines.sort();
         lines
     };
-    // These come in an order of docker's own.
+    // The Docker CLI orders these lines differently, so compare them sorted.
     for args in [["diff", "web"], ["port", "web"]] {
         let text = run_berth(&bench, &args).ok().to_owned();
         assert_eq!(sorted(text), sorted(docker.ok(&args)), "{args:?}");
@@ -247,8 +247,8 @@ fn check_inspect_and_events(bench: &TestBench) {
         &since,
     ]
     .concat();
-    // Both clients cut `0s` down to a whole second, so the event is told only when its second is over.
-    let docker_output = until("the event of the start", TIMEOUT, || {
+    // Both clients round `0s` down to a whole second, so an event appears only after its second has passed.
+    let docker_output = until("the start event", TIMEOUT, || {
         Some(bench.docker.ok(&args)).filter(|text| !text.is_empty())
     });
     let output = run_berth(bench, &[&["events"][..], &since].concat());
@@ -258,7 +258,7 @@ fn check_inspect_and_events(bench: &TestBench) {
     );
 }
 
-/// A person is asked first, and means no unless it is yes. There is a volume `spare`.
+/// On a TTY, prune asks for confirmation and defaults to no. Expects a volume named `spare`.
 fn check_prune_confirmation(bench: &TestBench) {
     for (args, reply) in [
         (&["volume", "prune", "-a"][..], "\r"),
@@ -361,19 +361,19 @@ fn cp_copies_to_and_from_containers() {
     fs::write(host_dir.join("page"), "page\n").unwrap();
     let path = |name: &str| host_dir.join(name).display().to_string();
     let inside = |args: &[&str]| run_berth(&[&["exec", "box"], args].concat()).ok().to_owned();
-    // A file into a directory, under another name, and over another file.
+    // Copy a file into a directory, to a new name, and over an existing file.
     run_berth(&["cp", &path("page"), "box:/www"]).ok();
     assert_eq!(inside(&["cat", "/www/page"]), "page");
     run_berth(&["cp", &path("page"), "box:/www/other"]).ok();
     run_berth(&["cp", &path("page"), "box:/www/index.html"]).ok();
     assert_eq!(inside(&["cat", "/www/other", "/www/index.html"]), "page\npage");
-    // A directory into one, as a new one, and without itself.
+    // Copy a directory into an existing one, to a new name, and only its contents (`dir/.`).
     run_berth(&["cp", &path("tree"), "box:/tmp"]).ok();
     run_berth(&["cp", &path("tree"), "box:/tmp/new"]).ok();
     run_berth(&["cp", &path("tree/."), "box:/root"]).ok();
     let files = inside(&["cat", "/tmp/tree/sub/file", "/tmp/new/sub/file", "/root/sub/file"]);
     assert_eq!(files, "text\ntext\ntext");
-    // And back.
+    // Copy from the container to the host.
     run_berth(&["cp", "box:/tmp/tree", &path("")]).ok();
     run_berth(&["cp", "box:/tmp/tree", &path("fresh")]).ok();
     run_berth(&["cp", "box:/tmp/tree/.", &path("bare")]).ok();

@@ -1,7 +1,7 @@
-//! What `berth create FLAGS` and `docker create FLAGS` ask for: the engine holds the same container after either.
+//! `berth create FLAGS` and `docker create FLAGS` must produce the same container configuration.
 //!
-//! The table has a line for each flag or pair of flags. `DIR` stands for a directory with the files that they name, `~` for
-//! a blank. A line that begins with `!` is refused by both.
+//! The table has one line per flag or pair of flags. `DIR` stands for the directory of input files and `~`
+//! for a space. Both clients must reject a line that starts with `!`.
 
 use std::fs;
 
@@ -14,12 +14,12 @@ use crate::{TestBench, berth, skip_on_reference};
 
 const FLAG_CASES: &str = include_str!("cases/run_flags.txt");
 
-/// Drops what says nothing: the clients write the same default in different ways.
+/// Removes null, zero and empty values, because the clients encode the same default differently.
 fn strip_defaults(value: Value) -> Value {
     match value {
         Value::Object(map) => map
             .into_iter()
-            // Chosen for each container, or by the terminal of the client.
+            // These fields vary per container or with the client's terminal.
             .filter(|(key, _)| !["Created", "ConsoleSize"].contains(&key.as_str()))
             .map(|(key, value)| (key, strip_defaults(value)))
             .filter(|(_, value)| match value {
@@ -36,14 +36,14 @@ fn strip_defaults(value: Value) -> Value {
     }
 }
 
-/// The document of a container that is removed then, without what is its own.
+/// Returns a container's normalized inspect JSON with its ID masked, and removes the container.
 fn inspect_and_remove(bench: &TestBench, id: &str) -> String {
     let api = Api::new(bench);
     let mut found = api
         .expect_status("GET", &format!("/containers/{id}/json"), "", 200)
         .json();
     api.expect_status("DELETE", &format!("/containers/{id}"), "", 204);
-    // The docker client has been seen to send variables in another order than it was given them.
+    // The Docker CLI sometimes reorders environment variables.
     if let Some(variables) = found["Config"]["Env"].as_array_mut() {
         variables.sort_by(|one, other| one.as_str().cmp(&other.as_str()));
     }

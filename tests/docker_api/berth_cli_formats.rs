@@ -1,4 +1,4 @@
-//! `--format` of berth's own commands shows what docker's shows, and shells complete the names that are there.
+//! `--format` output of the `berth` commands matches Docker's, and shell completion offers existing names.
 
 use std::process::{Command, Stdio};
 
@@ -80,7 +80,7 @@ fn bash_completes_container_names_and_commands() {
     bench.docker.ok(&["create", "--name", "web-front", "app", "true"]);
     bench.docker.ok(&["create", "--name", "web-back", "app", "true"]);
     let complete = |args: &str| {
-        // What bash does when somebody presses the key.
+        // Simulate pressing Tab in bash.
         let script = format!(
             "source <(berth completion bash); COMP_WORDS=({args}); COMP_CWORD=$((${{#COMP_WORDS[@]}} - 1)); \
              COMP_TYPE=9; _clap_complete_berth berth \"${{COMP_WORDS[-1]}}\"; printf '%s\\n' \"${{COMPREPLY[@]}}\""

@@ -1,4 +1,4 @@
-//! Images made by `docker build`, and by `berth build` where docker's old builder stops.
+//! Tests `docker build`, and `berth build` for features that Docker's legacy builder lacks.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,10 +9,10 @@ use berth_harness::{Process, request_unix, run, until};
 
 use crate::{TestBench, berth, skip_on_reference};
 
-/// Longest a program may take.
+/// Timeout per command.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A folder with these files; names with a slash are in folders of their own.
+/// Creates a build context directory with these files. Names may include subdirectories.
 fn context_dir(bench: &TestBench, name: &str, files: &[(&str, &str)]) -> PathBuf {
     let dir = bench.scratch.join(name);
     for (path, text) in files {
@@ -48,7 +48,7 @@ ENTRYPOINT ["sh", "-c"]
 CMD ["cat greeting; stat -c '%u %n' a; cat /opt/one.txt /opt/more/inside"]
 "#;
 
-/// The usual Dockerfile with its files.
+/// Creates a build context with a typical Dockerfile.
 fn typical_context(bench: &TestBench) -> PathBuf {
     let files = [
         ("Dockerfile", TYPICAL_DOCKERFILE),
@@ -92,14 +92,14 @@ fn builds_a_typical_dockerfile() {
     let script = "ls -a /srv/shop; ls /opt; test ! -e /etc/group && stat -c %a /srv/shop/greeting";
     let found = docker.ok(&["run", "--rm", "shop:1", script]);
     assert_eq!(found, ".\n..\na\nb\ngreeting\nlink\nmore\none.txt\ntwo.txt\n600");
-    // Nothing is done twice, and what depends on an argument is done again with another one.
+    // A rebuild is fully cached, and a changed build arg reruns the steps that depend on it.
     let again = docker.ok(&["build", "-t", "shop:2", &dir]);
     assert!(!again.contains("Running in"), "{again}");
     let id = |name| docker.ok(&["image", "inspect", "--format", "{{.Id}}", name]);
     assert_eq!(id("shop:1"), id("shop:2"));
     docker.ok(&["build", "-q", "-t", "shop:3", "--build-arg", "WHO=you", &dir]);
     assert!(docker.ok(&["run", "--rm", "shop:3"]).starts_with("hello you\n"));
-    // A changed file counts, another time of it does not.
+    // Changing a file's content invalidates the cache; changing its mtime does not.
     fs::write(Path::new(&dir).join("one.txt"), "uno\n").unwrap();
     docker.ok(&["build", "-q", "-t", "shop:4", &dir]);
     assert!(docker.ok(&["run", "--rm", "shop:4"]).contains("\nuno\n"));
@@ -116,7 +116,7 @@ fn multi_stage_build_copies_between_stages() {
                       COPY --from=2 /made /\nCOPY --from=app /etc/passwd /etc/\nONBUILD RUN cp /made /later\nCMD [\"cat\", \"/made\"]\n";
     let dir = context_dir(&bench, "stages", &[("build/Dockerfile", dockerfile)]);
     let file = path_string(&dir.join("build/Dockerfile"));
-    if !skip_on_reference("only stages that are needed are made") {
+    if !skip_on_reference("only Berth skips unused stages") {
         docker.ok(&["build", "-t", "made", "-f", &file, &path_string(&dir)]);
         assert_eq!(docker.ok(&["run", "--rm", "made"]), "tool\ntool");
         let child = dir.join("child");
@@ -176,7 +176,7 @@ fn failed_build_reports_error_and_cleans_up() {
     bench.finish();
 }
 
-/// What it was to keep out is not known, and may be a secret.
+/// With an invalid `.dockerignore` it is unknown which files to exclude, and they may be secrets.
 #[test]
 fn invalid_dockerignore_is_rejected_by_all_builders() {
     let bench = TestBench::new();
@@ -187,12 +187,12 @@ fn invalid_dockerignore_is_rejected_by_all_builders() {
     ];
     let dir = path_string(&context_dir(&bench, "secret", &files));
     assert_ne!(bench.docker.run(&["build", "-t", "leaky", &dir]).code, 0);
-    if !skip_on_reference("the command `berth`, and words of its engine") {
-        let message = r#".dockerignore: line 2: "[secret.txt" is no pattern: its [ has no ] behind it"#;
+    if !skip_on_reference("needs the `berth` CLI and Berth's error messages") {
+        let message = r#".dockerignore: line 2: "[secret.txt" is not a valid pattern: unclosed ["#;
         let host = bench.engine.host();
         let mut own = berth().command(&["--host", &host, "build", "-t", "leaky", &dir]);
         run(&mut own, TIMEOUT).assert_fails(message);
-        // A client that sends all there is leaves the reading to the engine.
+        // If the client uploads the unfiltered context, the engine parses `.dockerignore`.
         let mut archive = Command::new("tar");
         archive.args(["-C", &dir, "-c", "."]);
         let archive = archive.output().unwrap().stdout;
@@ -281,7 +281,7 @@ RUN --network=none ip link > /links
 
 #[test]
 fn supports_heredocs_and_run_mounts() {
-    if skip_on_reference("docker's old builder does not know it") {
+    if skip_on_reference("Docker's legacy builder lacks these features") {
         return;
     }
     let bench = TestBench::new();
@@ -315,7 +315,7 @@ fn supports_heredocs_and_run_mounts() {
     let printed = bench.docker.ok(&["run", "--rm", "newer:2", "sh", "-c", script]);
     let expected = "one\ntwo\n$HOME\nlast\n[a]\npath=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin\nand more\n4750\n2\n5\n#!/bin/sh";
     assert!(printed.starts_with(expected), "{printed}");
-    // Nothing is left of what was mounted, nor where.
+    // Neither the mounted files nor the mount points end up in the image.
     for path in ["/mnt", "/scratch", "/run", "/cache"] {
         let missing = format!("ls: {path}: No such file");
         assert!(printed.contains(&missing), "{path}: {printed}");

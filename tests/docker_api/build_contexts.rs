@@ -1,5 +1,5 @@
-//! What is built besides folders: archives and Dockerfiles from standard input and from web servers, by docker's client and by
-//! our own.
+//! Tests build contexts other than directories: archives and Dockerfiles from stdin or a URL, with both the
+//! Docker CLI and berth.
 
 use std::fs::{self, File};
 use std::process::{Command, Stdio};
@@ -10,13 +10,13 @@ use berth_harness::{enter_new_netns, run};
 use crate::corpus::server::Server;
 use crate::{TestBench, berth, skip_on_reference};
 
-/// Longest a program may take.
+/// Timeout per command.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 const STANDALONE_DOCKERFILE: &str = "FROM app\nRUN echo alone > /seen\n";
 const COPY_DOCKERFILE: &str = "FROM app\nCOPY seen /\n";
 
-/// A command that builds with one of the two clients.
+/// A build command for either berth or the Docker CLI.
 fn build(bench: &TestBench, use_berth: bool, arguments: &[&str]) -> Command {
     let host = bench.engine.host();
     let mut command = if use_berth {
@@ -31,7 +31,8 @@ fn build(bench: &TestBench, use_berth: bool, arguments: &[&str]) -> Command {
     command
 }
 
-/// Writes a folder, and archives of it in each compression; gives them as a server has them.
+/// Writes a context directory and an archive of it in each compression format. Returns (URL path, content)
+/// pairs for the HTTP server.
 fn write_contexts(bench: &TestBench) -> Vec<(String, Vec<u8>)> {
     let dir = bench.scratch.join("files");
     fs::create_dir(&dir).unwrap();
@@ -72,7 +73,7 @@ fn builds_from_archives_and_dockerfiles_on_stdin_or_at_urls() {
         let check = |mut command: Command, input: Option<&str>, expected: &str| {
             bench.docker.run(&["rmi", "-f", "built"]);
             let input = input.map(|name| File::open(bench.scratch.join(name)).unwrap());
-            // The harness gives none.
+            // Run the command directly, because the harness provides no stdin.
             let output = command
                 .stdin(input.map_or(Stdio::null(), Stdio::from))
                 .output()

@@ -1,4 +1,4 @@
-//! Calls of BuildKit's API that are not served: each is refused at once, by its name.
+//! Unsupported BuildKit RPCs fail immediately with an error that names the method.
 
 use std::process::Command;
 use std::time::Duration;
@@ -7,10 +7,10 @@ use berth_harness::run;
 
 use crate::{TestBench, skip_on_reference};
 
-/// Longest a client may take; those of refused builds need a moment.
+/// Client timeout. A rejected build takes only a moment.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A client of HTTP/2 that nobody here wrote asks as buildx does.
+/// A Node.js script that calls `ListenBuildHistory` as buildx does, using an independent HTTP/2 implementation.
 const BUILD_HISTORY_SCRIPT: &str = r#"
 const http = require('http'), http2 = require('http2');
 const headers = { Connection: 'Upgrade', Upgrade: 'h2c' };
@@ -42,7 +42,7 @@ fn unsupported_buildkit_rpc_is_named_in_error() {
     bench.finish();
 }
 
-/// Programs that steer their build by LLB send a graph of operations, and may not say that they give up.
+/// A Node.js script that submits an LLB graph. Such clients may give up without notifying the server.
 const LLB_SOLVE_SCRIPT: &str = r#"
 const http = require('http'), http2 = require('http2');
 const field = (number, bytes) => Buffer.concat([Buffer.from([number << 3 | 2, bytes.length]), Buffer.from(bytes)]);

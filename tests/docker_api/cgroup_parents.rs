@@ -1,5 +1,5 @@
-//! Containers below a control group of the user's choice: they are found there by everything that looks for them, also by
-//! another engine, and leave it as it was.
+//! Tests `--cgroup-parent`: every operation finds the container's cgroup, even after an engine restart, and
+//! the parent is left unchanged.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,10 +9,10 @@ use berth_harness::until;
 
 use crate::{TestBench, skip_on_reference, with_each_client};
 
-/// Longest wait for something that a container does.
+/// Timeout for container operations.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A parent of this test's own, which goes with it. It is made before the engine, so that it goes after the containers.
+/// A per-test parent cgroup, removed on drop. Create it before the engine so that it is dropped after the containers.
 struct ParentCgroup {
     name: String,
 }
@@ -24,22 +24,22 @@ impl ParentCgroup {
         }
     }
 
-    /// Two directories deep, below the root of each hierarchy.
+    /// The cgroup path, two levels below the root of each hierarchy.
     fn path(&self) -> String {
         format!("/{}/inner", self.name)
     }
 
-    /// The flag of `docker run`.
+    /// The `--cgroup-parent` flag for `docker run`.
     fn flag(&self) -> String {
         format!("--cgroup-parent={}", self.path())
     }
 
-    /// Where it is: in every hierarchy.
+    /// This cgroup's directory in each hierarchy.
     fn directories(&self) -> Vec<PathBuf> {
         directories(&self.name)
     }
 
-    /// The groups in it.
+    /// The child cgroups.
     fn children(&self) -> Vec<PathBuf> {
         let dirs = self.directories().into_iter().map(|dir| dir.join("inner"));
         let entries = dirs.flat_map(|dir| fs::read_dir(dir).unwrap());
@@ -47,10 +47,10 @@ impl ParentCgroup {
         entries.filter(|entry| entry.is_dir()).collect()
     }
 
-    /// Fails when it is not there any more, or not empty.
+    /// Removes the cgroup. Panics if it is already gone or not empty.
     fn remove(&self) {
         let dirs = self.directories();
-        assert!(!dirs.is_empty(), "Docker leaves it, and so do we");
+        assert!(!dirs.is_empty(), "the parent cgroup must remain, as with Docker");
         for dir in dirs {
             fs::remove_dir(dir.join("inner")).unwrap();
             fs::remove_dir(dir).unwrap();
@@ -67,7 +67,7 @@ impl Drop for ParentCgroup {
     }
 }
 
-/// Where a group is: in every hierarchy.
+/// The named cgroup's directory in each hierarchy.
 fn directories(name: &str) -> Vec<PathBuf> {
     let root = Path::new("/sys/fs/cgroup");
     let entries = fs::read_dir(root).unwrap().map(|entry| entry.unwrap().path());
@@ -75,7 +75,7 @@ fn directories(name: &str) -> Vec<PathBuf> {
     dirs.filter(|dir| dir.is_dir()).collect()
 }
 
-/// The groups of a process in the hierarchies that are used: with one of version 1 all of those, else the one of version 2.
+/// Parses `/proc/PID/cgroup` into the cgroup v1 paths if there are any, otherwise the v2 path.
 fn cgroup_paths(list: &str) -> Vec<String> {
     let paths = |is_v2: bool| {
         let lines = list.lines().filter(move |line| line.starts_with("0::") == is_v2);
@@ -93,7 +93,7 @@ fn inspect(bench: &TestBench, format: &str) -> String {
     bench.docker.ok(&["inspect", "--format", format, "box"])
 }
 
-/// A container that sleeps, where it ought to be.
+/// Starts a sleeping container and checks that it is under the parent cgroup.
 fn start(bench: &TestBench, parent: &ParentCgroup) {
     bench.docker.ok(&[
         "run",
@@ -116,7 +116,7 @@ fn start(bench: &TestBench, parent: &ParentCgroup) {
     );
 }
 
-/// All that looks for the groups of a running container finds them.
+/// Checks that exec, top, stats, update and pause find the container's cgroups.
 fn assert_cgroup_operations_work(bench: &TestBench, parent: &ParentCgroup, memory: &str) {
     let docker = &bench.docker;
     docker.ok(&["exec", "-d", "box", "sleep", "2000"]);
@@ -147,7 +147,7 @@ fn assert_cgroup_operations_work(bench: &TestBench, parent: &ParentCgroup, memor
 
 fn assert_container_removed(bench: &TestBench, parent: &ParentCgroup) {
     assert_eq!(bench.docker.ok(&["ps", "-aq"]), "");
-    until("the container's groups to be gone", TIMEOUT, || {
+    until("the container's cgroups to be removed", TIMEOUT, || {
         parent.children().is_empty().then_some(())
     });
 }
@@ -166,7 +166,7 @@ fn container_runs_under_requested_cgroup_parent() {
         let mut spellings = vec![path.as_str()];
         if !bench
             .engine
-            .differs("without the slash dockerd begins at its own group")
+            .differs("dockerd resolves a relative path against its own cgroup")
         {
             spellings.push(&path[1..]);
         }
@@ -198,7 +198,7 @@ fn restarted_engine_finds_container_under_cgroup_parent() {
     assert_cgroup_operations_work(&bench, &parent, "67108864");
     bench.docker.ok(&["rm", "-f", "box"]);
     assert_container_removed(&bench, &parent);
-    // The end of an engine ends also what is paused there.
+    // Engine teardown also stops paused containers under the parent.
     start(&bench, &parent);
     bench.docker.ok(&["pause", "box"]);
     bench.engine.teardown();
@@ -209,14 +209,14 @@ fn restarted_engine_finds_container_under_cgroup_parent() {
 
 #[test]
 fn cgroup_parent_may_be_inside_engine_cgroup() {
-    if skip_on_reference("the engine's own group") {
+    if skip_on_reference("the engine's own cgroup") {
         return;
     }
     let mut bench = TestBench::new();
     let name = bench.scratch.name();
     let flag = format!("--cgroup-parent=/{name}/batch");
     bench.docker.ok(&["run", "--rm", &flag, "app", "true"]);
-    // It ends without an error, although its own group is not empty.
+    // The engine exits cleanly even though its own cgroup is not empty.
     bench.engine.stop();
     for dir in directories(&name) {
         fs::remove_dir(dir.join("batch")).unwrap();

@@ -1,4 +1,5 @@
-//! Clients that go away while they wait hold nothing of the engine; those that have only sent everything get their answer.
+//! Clients that disconnect while waiting leak no engine resources; clients that only half-close still get
+//! their response.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
@@ -11,13 +12,13 @@ use berth_harness::until;
 
 use crate::{TestBench, skip_on_reference};
 
-/// How soon a client that is gone is forgotten.
+/// Timeout for the engine to release a disconnected client's socket.
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Clients of each kind.
+/// Number of clients per endpoint.
 const CLIENTS: usize = 20;
 
-/// Sends a request whose answer has no end yet, and reads what is there of it.
+/// Sends a request with a long-lived response and reads only its status line.
 fn open_stream(bench: &TestBench, request: &str) -> UnixStream {
     let mut stream = UnixStream::connect(bench.engine.socket()).unwrap();
     let header = format!("{request} HTTP/1.1\r\nHost: d\r\nContent-Length: 0\r\n\r\n");
@@ -38,7 +39,7 @@ fn sockets(bench: &TestBench) -> BTreeSet<PathBuf> {
 
 #[test]
 fn disconnected_clients_leak_no_sockets() {
-    if skip_on_reference("what an engine holds is counted from outside") {
+    if skip_on_reference("the test counts the engine's sockets in /proc") {
         return;
     }
     for options in [&[][..], &["--privilege-split"]] {
@@ -46,7 +47,7 @@ fn disconnected_clients_leak_no_sockets() {
         bench
             .docker
             .ok(&["run", "-d", "--name", "quiet", "app", "sleep", "1000"]);
-        // The connections of that command may still be among them.
+        // The baseline may still include the connections of `docker run`.
         let before = sockets(&bench);
         let new = || sockets(&bench).difference(&before).count();
         let mut clients = Vec::new();
@@ -61,12 +62,14 @@ fn disconnected_clients_leak_no_sockets() {
         assert!(new() >= clients.len());
         let last = clients.pop().unwrap();
         drop(clients);
-        // The one that stayed may have more than one.
-        until("the end of clients that went away", DISCONNECT_TIMEOUT, || {
-            (new() <= 4).then_some(())
-        });
+        // The remaining client may account for several sockets.
+        until(
+            "disconnected clients' sockets to close",
+            DISCONNECT_TIMEOUT,
+            || (new() <= 4).then_some(()),
+        );
         drop(last);
-        until("the end of the last client", DISCONNECT_TIMEOUT, || {
+        until("the last client's sockets to close", DISCONNECT_TIMEOUT, || {
             (sockets(&bench).len() <= before.len()).then_some(())
         });
         bench.finish();
@@ -75,7 +78,7 @@ fn disconnected_clients_leak_no_sockets() {
 
 #[test]
 fn half_closed_client_gets_its_response() {
-    if skip_on_reference("dockerd takes a client that has only sent everything for one that is gone") {
+    if skip_on_reference("dockerd treats a half-closed connection as a disconnect") {
         return;
     }
     let bench = TestBench::new();

@@ -1,5 +1,5 @@
-//! The wall clock of engine and keeper jumps by hours and days, and the others with each restart of the engine: nothing
-//! ends early, late or never, and nobody is busy for it.
+//! The wall clock of the engine and keeper jumps by hours and days, and the monotonic clocks jump at each
+//! engine restart. Timers must still fire on time, with no busy loops.
 
 use std::fs::{File, Permissions};
 use std::os::unix::fs::{FileExt, PermissionsExt};
@@ -17,22 +17,22 @@ use crate::{TestBench, berth, skip_on_reference};
 const HOUR: i64 = 3600;
 const DAY: i64 = 24 * HOUR;
 
-/// Where the clock goes, over and over, while all is under way: far ahead, far back, and for a moment right.
+/// Wall clock offsets to cycle through: far ahead, far behind and briefly correct.
 const JUMPS: [i64; 6] = [10 * HOUR, -3 * DAY, 0, 400 * DAY, -400 * DAY, HOUR];
 
-/// How long the clock stays between two jumps.
+/// Interval between clock jumps.
 const JUMP_INTERVAL: Duration = Duration::from_millis(100);
 
-/// More than a busy machine takes, and less than any jump of a clock.
+/// Timing tolerance: more than any delay on a busy machine, less than any clock jump.
 const TOLERANCE: Duration = Duration::from_secs(180);
 
-/// The clocks of an engine and of the keeper that it starts.
+/// Controls the clocks of an engine and its keeper.
 struct Clocks {
     wall: File,
     scratch: Scratch,
 }
 
-/// Ends what goes on meanwhile, also when an assertion fails.
+/// Stops the background threads on drop, even if an assertion fails.
 struct StopGuard<'a>(&'a AtomicBool);
 
 impl Drop for StopGuard<'_> {
@@ -58,18 +58,18 @@ impl Clocks {
         clocks
     }
 
-    /// Seconds that the wall clock is ahead from now on.
+    /// Sets the wall clock offset, in seconds.
     fn jump(&self, seconds: i64) {
         self.wall.write_all_at(&seconds.to_ne_bytes(), 0).unwrap();
     }
 
-    /// What the clock since the start of the machine is ahead of it at the next start of the engine, in seconds.
+    /// Sets the monotonic and boot-time clock offset for the next engine start, in seconds.
     fn set_monotonic_offset(&self, seconds: u64) {
         std::fs::write(self.scratch.join("others"), seconds.to_string()).unwrap();
     }
 
-    /// The binary, started where `/etc` says that the library with the shifted clock comes first: the keeper, which
-    /// gets no environment, has it too. The place is seen by nobody else.
+    /// Wraps the binary so that it loads the clock-shifting library through `/etc/ld.so.preload` in a private
+    /// mount namespace. This also covers the keeper, which inherits no environment.
     fn berth(&self) -> Berth {
         let dir = self.scratch.path().display();
         let library = self.scratch.join("shifted_clock.so");
@@ -115,11 +115,11 @@ impl Clocks {
         TestBench::with_engine(scratch, engine, |clients| clients.into_iter().next().unwrap())
     }
 
-    /// Lets the clock jump back and forth until `done`.
+    /// Makes the wall clock jump back and forth until `done` is set.
     fn jump_repeatedly(&self, done: &AtomicBool) {
         let mut next = Instant::now();
         let mut iteration = 0;
-        until("the end of the storm", 4 * TIMEOUT, || {
+        until("the clock jumps to stop", 4 * TIMEOUT, || {
             if Instant::now() >= next {
                 self.jump(JUMPS[iteration % JUMPS.len()]);
                 iteration += 1;
@@ -137,7 +137,7 @@ fn inspect(bench: &TestBench, name: &str, format: &str) -> String {
         .ok(&["inspect", "--format", &format!("{{{{{format}}}}}"), name])
 }
 
-/// Runs a container that stays, with more flags.
+/// Starts a detached container with extra flags.
 fn run_detached(bench: &TestBench, name: &str, flags: &[&str], script: &str) {
     let line = [
         &["run", "-d", "--name", name],
@@ -147,7 +147,7 @@ fn run_detached(bench: &TestBench, name: &str, flags: &[&str], script: &str) {
     bench.docker.ok(&line.concat());
 }
 
-/// The key of the only registered container is there.
+/// Whether the `web` container is registered in the store.
 fn registered(store: &Store) -> bool {
     let target = "/v2/keys/services/web?recursive=true";
     request(store.address(), "GET", target, &[], b"").is_ok_and(|response| response.status == 200)
@@ -163,7 +163,7 @@ fn cpu_ticks(processes: &[u32]) -> u64 {
     processes.iter().map(of).sum()
 }
 
-/// Waits so long, in a test that has nothing to look at meanwhile.
+/// Sleeps, for tests that have no condition to poll.
 fn sleep_for(time: Duration) {
     let end = Instant::now() + time;
     until("time to pass", time + TOLERANCE, || {
@@ -171,12 +171,12 @@ fn sleep_for(time: Duration) {
     });
 }
 
-/// A client command that goes on, and what it has printed.
+/// Starts a long-running client command with its output in a file.
 fn follow(bench: &TestBench, output: &Path, arguments: &[&str]) -> Process {
     Process::start(&mut bench.docker.command(arguments), output)
 }
 
-/// A command that takes no wish to stop.
+/// A script that ignores SIGTERM.
 const IGNORE_SIGTERM_SCRIPT: &str = "trap '' TERM; while true; do sleep 0.1; done";
 
 const STARTED: &str = ".State.StartedAt";
@@ -192,13 +192,14 @@ const FAILING_HEALTHCHECK_FLAGS: [&str; 6] = [
     "1",
 ];
 
-/// That something took at least so long, and not much longer.
+/// Asserts that a duration is at least `seconds` and exceeds it by less than the tolerance.
 fn assert_duration(time: Duration, seconds: u64, what: &str) {
     let min = Duration::from_secs(seconds);
     assert!(time >= min && time < min + TOLERANCE, "{what} took {time:?}");
 }
 
-/// Containers whose probes fail, one with a start period of so many seconds and one with a long one.
+/// Starts two containers with failing health checks: one with a start period of `seconds`, one with a long
+/// start period.
 fn start_failing_containers(bench: &TestBench, seconds: u32) -> Instant {
     let period = format!("{seconds}s");
     for (name, period) in [("young", period.as_str()), ("grown", "600s")] {
@@ -208,7 +209,7 @@ fn start_failing_containers(bench: &TestBench, seconds: u32) -> Instant {
     Instant::now()
 }
 
-/// When the containers of a storm began.
+/// Start times of the containers used during the clock jumps.
 struct StartTimes {
     failing: Instant,
     restarting: Instant,
@@ -230,7 +231,7 @@ fn start_containers(bench: &TestBench) -> StartTimes {
     }
 }
 
-/// All that ends by time ends at its own.
+/// Checks that all timers fire on time while the clock keeps jumping.
 fn check_timers_during_jumps(clocks: &Clocks, store: &Store, bench: &TestBench, start_times: &StartTimes) {
     let docker = &bench.docker;
     let done = AtomicBool::new(false);
@@ -238,7 +239,7 @@ fn check_timers_during_jumps(clocks: &Clocks, store: &Store, bench: &TestBench, 
         let stop_guard = StopGuard(&done);
         scope.spawn(|| clocks.jump_repeatedly(&done));
         scope.spawn(|| {
-            until("the end of the storm", 4 * TIMEOUT, || {
+            until("the clock jumps to stop", 4 * TIMEOUT, || {
                 assert!(registered(store), "the key is gone");
                 done.load(Ordering::Acquire).then_some(())
             });
@@ -263,9 +264,9 @@ fn check_timers_during_jumps(clocks: &Clocks, store: &Store, bench: &TestBench, 
     });
 }
 
-/// What comes again and again has not come more often for the jumps, nor less.
+/// Checks that clock jumps do not change the frequency of restarts and health checks.
 fn check_periodic_timers(bench: &TestBench, start_times: &StartTimes) {
-    // Each run takes 0.3 s, and the waits double from 0.1 s on; the last may not be over.
+    // Each run takes 0.3 s and the restart backoff doubles from 0.1 s; the last backoff may still be pending.
     let restarts: u32 = inspect(bench, "again", ".RestartCount").parse().unwrap();
     let elapsed = start_times.restarting.elapsed();
     let waits = 0.1 * (f64::from(restarts - 1).exp2() - 1.0);
@@ -287,7 +288,7 @@ fn check_periodic_timers(bench: &TestBench, start_times: &StartTimes) {
 
 #[test]
 fn wall_clock_jumps_do_not_affect_timers() {
-    if skip_on_reference("a clock of the engine's own") {
+    if skip_on_reference("needs control of the engine's clock") {
         return;
     }
     let clocks = Clocks::new();
@@ -306,7 +307,7 @@ fn wall_clock_jumps_do_not_affect_timers() {
     docker.ok(&["stop", "ticker"]);
     assert!(log.wait(TIMEOUT).success());
     for (at, line) in log.output().lines().enumerate() {
-        assert_eq!(line, (at + 1).to_string(), "a line is lost or there twice");
+        assert_eq!(line, (at + 1).to_string(), "a line is missing or duplicated");
     }
     assert!(log.output().lines().count() > 50);
     for expected in ["die deaf", "die short", "die ticker", "stop ticker"] {
@@ -323,7 +324,7 @@ fn wall_clock_jumps_do_not_affect_timers() {
     bench.finish();
 }
 
-/// What is shown is the clock's word of that moment; what is looked for by time is found by it.
+/// Checks that timestamps and the `--since` and `--until` filters follow the wall clock.
 fn check_timestamps_follow_wall_clock(clocks: &Clocks, bench: &TestBench) {
     let docker = &bench.docker;
     let clock = || docker.ok(&["info", "--format", "{{.SystemTime}}"]);
@@ -366,13 +367,13 @@ fn check_timestamps_follow_wall_clock(clocks: &Clocks, bench: &TestBench) {
         "--format",
         "{{.Actor.Attributes.name}}",
     ]);
-    // The one that is started again and again may have ended just then.
+    // Ignore the restart-looping container, which may have exited in this window.
     let seen: Vec<&str> = seen.lines().filter(|name| *name != "again").collect();
     assert_eq!(seen, ["future"]);
     let up = docker.ok(&["ps", "--filter", "name=both", "--format", "{{.Status}}"]);
     assert_eq!(up, "Up 13 months");
     clocks.jump(-400 * DAY);
-    // It ended before it began, as far as anybody can tell by this clock.
+    // By the wall clock, the container finishes before it started.
     docker.ok(&["stop", "-t", "0", "both"]);
     assert!(inspect(bench, "both", FINISHED) < inspect(bench, "both", STARTED));
     let row = docker.ok(&["ps", "-a", "--filter", "name=both", "--format", "{{.Status}}"]);
@@ -383,7 +384,7 @@ fn check_timestamps_follow_wall_clock(clocks: &Clocks, bench: &TestBench) {
     clocks.jump(0);
 }
 
-/// After a jump in either direction, engine and keeper have as little to do as before.
+/// Checks that the engine and keeper stay idle after a clock jump in either direction.
 fn assert_no_busy_loop(clocks: &Clocks, bench: &TestBench) {
     let keeper = crate::kills::keeper_pid(bench, "web");
     let processes = [bench.engine.id(), keeper.as_raw().unsigned_abs()];
@@ -402,7 +403,7 @@ fn assert_no_busy_loop(clocks: &Clocks, bench: &TestBench) {
 
 #[test]
 fn engine_restarts_correctly_with_different_clocks() {
-    if skip_on_reference("a clock of the engine's own") {
+    if skip_on_reference("needs control of the engine's clock") {
         return;
     }
     let clocks = Clocks::new();

@@ -1,4 +1,5 @@
-//! Suites of this directory through the cluster socket, with their containers on another host (`REFERENCE=cluster`).
+//! Reruns this directory's test suites through the cluster socket, with containers on another host
+//! (`REFERENCE=cluster`).
 
 use std::process::Command;
 use std::time::Duration;
@@ -7,17 +8,17 @@ use berth_harness::{is_full_run, need_root, run};
 
 use crate::skip_on_reference;
 
-/// These need only the socket. Other suites connect to containers, registries or files of the client's own host.
+/// Suites that need only the API socket. The others access containers, registries or files on the client's host.
 const SUITES: &str = "archive:: build_contexts:: commit:: exec:: health:: logs:: namespace_modes:: networks:: old_api:: pause:: restart:: \
     stats:: transcript:: volumes:: websocket::";
 
-/// These are in every run.
+/// Tests that run even without `BERTH_TEST_FULL`.
 const SAMPLE: &str =
     "old_api::unescaped_json_in_query_string_is_accepted exec::exit_codes_and_messages_of_exec";
 
-/// Tests that do not apply, for a reason that `docs/COMPATIBILITY.md` gives.
+/// Tests that do not apply to the cluster socket; `docs/COMPATIBILITY.md` explains why.
 const EXCEPTIONS: [&str; 10] = [
-    // A prune needs the name of a host.
+    // Pruning requires a host name.
     "networks::unused_networks_are_pruned",
     "volumes::volumes_are_created_listed_and_removed",
     "volumes::anonymous_volumes_are_removed_with_container_only_on_request",
@@ -25,18 +26,18 @@ const EXCEPTIONS: [&str; 10] = [
     "volumes::bind_volume_and_tmpfs_mount_options_work",
     "volumes::ps_filters_by_volume_and_missing_volumes_can_be_removed",
     "volumes::mount_propagation_follows_the_requested_mode",
-    // The container's host has other namespaces and routes than the test.
+    // The container's host has different namespaces and routes from the test process.
     "namespace_modes::host_namespaces_can_be_shared",
     "networks::invalid_network_operations_fail_with_specific_errors",
-    // The status names the host.
+    // The container status includes the host name.
     "transcript::basic_docker_commands_work",
-    // It looks into the engine's process.
+    // This test inspects the engine process.
     "logs::a_reader_that_pauses_gets_every_line",
 ];
 
 #[test]
 fn cluster_socket_behaves_like_a_host_socket() {
-    if skip_on_reference("it chooses its own reference") {
+    if skip_on_reference("this test sets REFERENCE itself") {
         return;
     }
     need_root();

@@ -1,4 +1,4 @@
-//! commit: a container becomes an image.
+//! Tests `docker commit`.
 
 use crate::{TestBench, with_each_client};
 
@@ -59,7 +59,7 @@ fn commit_creates_image_from_container() {
         assert!(refused.stderr.contains("No such container"), "{}", refused.stderr);
         docker.ok(&["rm", "-f", "base", "runs"]);
         docker.ok(&["rmi", "made:2", "made:1"]);
-        // The layer below stays for its own image.
+        // The shared base layer is kept for the base image.
         assert_eq!(
             docker.ok(&["run", "--rm", "app", "cat", "/www/index.html"]),
             "hello from the container"
@@ -69,7 +69,7 @@ fn commit_creates_image_from_container() {
 
 fn check_commit_of_running_container(bench: &TestBench) {
     let docker = &bench.docker;
-    // Of a running one, which goes on afterwards; and of the new image again.
+    // Commit a running container based on the committed image; it must keep running.
     docker.ok(&[
         "run",
         "-d",

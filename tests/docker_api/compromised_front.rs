@@ -1,5 +1,5 @@
-//! A front that somebody has taken over: the test takes the front's end of the control socket and says there whatever it
-//! likes. The engine stays up, and gives nothing but answers of the API.
+//! A compromised front process: the test takes the front's end of the control socket and sends arbitrary
+//! data. The engine must stay up and return nothing but API responses.
 
 use std::fs;
 use std::io::{IoSlice, Read, Write};
@@ -18,28 +18,29 @@ use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open}
 use crate::privilege_split::{PRIVILEGE_SPLIT_FLAG, front_pid, start_with_first_client};
 use crate::{TestBench, skip_on_reference};
 
-/// Longer than the engine takes to refuse what is wrong.
+/// Timeout for the engine to reject invalid input.
 const REJECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Longer than a head may take that never comes.
+/// Longer than the engine's timeout for reading a request header.
 const STALLED_HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The most descriptors of one message that the engine takes.
+/// Maximum number of file descriptors the engine accepts in one message.
 const MAX_DESCRIPTORS: usize = 32;
 
-/// More than the kernel lets through in one message is refused by the kernel.
+/// Number of file descriptors in a flood message. Must stay below the kernel's `SCM_RIGHTS` limit, or the
+/// send itself fails.
 const FLOOD_DESCRIPTORS: usize = 200;
 
-/// Requests at once; as in the engine.
+/// Maximum number of concurrent requests; matches the engine's limit.
 const MAX_REQUESTS: usize = 2048;
 
-/// What the engine has open besides requests.
+/// Allowance for the engine's file descriptors that do not belong to requests.
 const EXTRA_FD_ALLOWANCE: usize = 100;
 
 const VALID_HEADER: &str =
     r#"{"version":2,"verb":"Get","target":"/_ping","content_type":null,"upgrade":false,"length":0}"#;
 
-/// Somebody who is in the front.
+/// An attacker who controls the front process.
 struct Intruder {
     control: OwnedFd,
     stderr: OwnedFd,
@@ -82,10 +83,10 @@ impl Intruder {
         )
     }
 
-    /// The near end of a new request, and its far end, which the engine has too.
+    /// Opens a request stream. Returns the local end and a copy of the end that was passed to the engine.
     fn request(&self) -> (UnixStream, UnixStream) {
         let (local, remote) = stream_pair();
-        until("room in the control socket", REJECT_TIMEOUT, || {
+        until("space in the control socket", REJECT_TIMEOUT, || {
             self.send(b"request", &[remote.as_fd()]).ok()
         });
         local.set_read_timeout(Some(REJECT_TIMEOUT)).unwrap();
@@ -99,7 +100,7 @@ fn stream_pair() -> (UnixStream, UnixStream) {
     (local.into(), remote.into())
 }
 
-/// The links of all sockets of messages with a connection.
+/// The `socket:[inode]` link targets of all `SOCK_SEQPACKET` Unix sockets.
 fn seqpacket_sockets() -> Vec<String> {
     let table = fs::read_to_string("/proc/net/unix").unwrap();
     let lines = table.lines().map(|line| line.split_whitespace().collect());
@@ -114,7 +115,7 @@ fn frame(kind: u8, bytes: &[u8]) -> Vec<u8> {
     frame_with_length(kind, length, bytes)
 }
 
-/// A frame that says another length than it has.
+/// Builds a frame whose length field may differ from its payload length.
 fn frame_with_length(kind: u8, length: u32, bytes: &[u8]) -> Vec<u8> {
     [&[kind], &length.to_le_bytes()[..], bytes].concat()
 }
@@ -123,18 +124,18 @@ fn header_frame(text: &str) -> Vec<u8> {
     frame(b'H', text.as_bytes())
 }
 
-/// What comes on a stream until the engine closes it.
+/// Reads from the stream until the engine closes it.
 fn read_until_closed(mut stream: &UnixStream) -> Vec<u8> {
     let mut bytes = Vec::new();
     match stream.read_to_end(&mut bytes) {
         Ok(_) => bytes,
-        // It was closed with something unread.
+        // The engine closed the socket with unread data in it.
         Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => bytes,
         Err(error) => panic!("the stream was not closed: {error}"),
     }
 }
 
-/// The first frame of an answer.
+/// Reads the header frame of a response.
 fn read_response_header(mut stream: &UnixStream) -> String {
     let mut header = [0; 5];
     stream.read_exact(&mut header).unwrap();
@@ -151,7 +152,7 @@ fn engine_fd_count(bench: &TestBench) -> usize {
         .count()
 }
 
-/// Clients of the real front are served as if nothing was.
+/// Asserts that normal clients are still served through the real front process.
 fn assert_still_serving(bench: &TestBench) {
     assert_eq!(
         bench.docker.ok(&["version", "--format", "{{.Server.Version}}"]),
@@ -166,7 +167,7 @@ fn malformed_requests_from_front_are_rejected() {
     }
     let bench = start_with_first_client(&[PRIVILEGE_SPLIT_FLAG]);
     let intruder = Intruder::take_over_front(&bench);
-    // The way that a front goes.
+    // A valid request, as the real front process would send it.
     let (local, remote) = intruder.request();
     drop(remote);
     (&local)
@@ -183,16 +184,16 @@ fn malformed_requests_from_front_are_rejected() {
     for (case, bytes) in [
         ("nothing", vec![]),
         ("HTTP", b"GET /_ping HTTP/1.1\r\nHost: d\r\n\r\n".to_vec()),
-        ("a frame of no kind", frame(b'X', b"abc")),
-        ("a head without end", frame_with_length(b'H', u32::MAX, b"{")),
-        ("a head that is too long", frame(b'H', &long)),
-        ("no head", frame(b'E', b"")),
+        ("unknown frame type", frame(b'X', b"abc")),
+        ("huge header length", frame_with_length(b'H', u32::MAX, b"{")),
+        ("oversized header", frame(b'H', &long)),
+        ("missing header", frame(b'E', b"")),
         ("data first", frame(b'D', b"abc")),
         (
-            "half a head",
+            "truncated header",
             frame_with_length(b'H', 100, &VALID_HEADER.as_bytes()[..50]),
         ),
-        ("an empty head", frame(b'H', b"")),
+        ("empty header", frame(b'H', b"")),
         ("no JSON", header_frame("[[[[")),
         ("deep JSON", header_frame(&"[".repeat(200_000))),
         ("another version", with("\"version\":2", "\"version\":1")),
@@ -204,15 +205,15 @@ fn malformed_requests_from_front_are_rejected() {
         ),
         ("another host", with("/_ping", "http://elsewhere/_ping")),
         ("a header", with("null", "\"a\\r\\nX-Real-User: root\"")),
-        ("a length below nothing", with("\"length\":0", "\"length\":-1")),
+        ("negative length", with("\"length\":0", "\"length\":-1")),
         (
-            "a path without end",
+            "oversized path",
             with("/_ping", &format!("/{}", "a".repeat(100_000))),
         ),
     ] {
         let (local, remote) = intruder.request();
         drop(remote);
-        // The engine may close its end before it has everything.
+        // The engine may close the socket before the write completes.
         drop((&local).write_all(&bytes));
         drop(local.shutdown(std::net::Shutdown::Write));
         assert_eq!(read_until_closed(&local), b"", "{case}");
@@ -236,12 +237,12 @@ fn malformed_bodies_from_front_create_no_container() {
     let body = frame(b'D', br#"{"Image":"app","#);
     let long = vec![b'x'; 64 * 1024 + 1];
     for (case, bytes) in [
-        ("a second head", header_frame(VALID_HEADER)),
-        ("a piece that is too long", frame(b'D', &long)),
-        ("an empty piece", frame(b'D', b"")),
-        ("an end with something in it", frame(b'E', b"x")),
+        ("a second header", header_frame(VALID_HEADER)),
+        ("an oversized chunk", frame(b'D', &long)),
+        ("an empty chunk", frame(b'D', b"")),
+        ("an end frame with a payload", frame(b'E', b"x")),
         (
-            "an end in the middle of a piece",
+            "EOF in the middle of a chunk",
             frame_with_length(b'D', 100, b"abc"),
         ),
     ] {
@@ -305,20 +306,20 @@ fn engine_accepts_only_stream_sockets_from_front() {
     intruder.send(&vec![b'x'; 100_000], &[]).unwrap();
     for count in [MAX_DESCRIPTORS, MAX_DESCRIPTORS + 1, FLOOD_DESCRIPTORS] {
         for message in [&b"request"[..], b"nonsense"] {
-            until("room in the control socket", REJECT_TIMEOUT, || {
+            until("space in the control socket", REJECT_TIMEOUT, || {
                 intruder.send(message, &vec![remote.as_fd(); count]).ok()
             });
         }
     }
     drop(remote);
-    // None of the ends of this stream is left anywhere.
+    // EOF shows that the engine closed every copy of the passed descriptor.
     local.set_read_timeout(Some(REJECT_TIMEOUT)).unwrap();
     assert_eq!(read_until_closed(&local), b"");
     assert_still_serving(&bench);
-    until("the end of what was handed over", REJECT_TIMEOUT, || {
+    until("the passed descriptors to be closed", REJECT_TIMEOUT, || {
         (engine_fd_count(&bench) <= before + 2).then_some(())
     });
-    let logged = bench.engine.log().matches("is no request").count();
+    let logged = bench.engine.log().matches("sent an invalid request").count();
     assert!((1..=10).contains(&logged), "{logged} lines in the log");
     bench.finish();
 }
@@ -335,7 +336,7 @@ fn half_open_requests_are_limited_and_time_out() {
     for _ in 0..MAX_REQUESTS + 50 {
         let (local, remote) = intruder.request();
         drop(remote);
-        // A head that never comes to its end.
+        // Start a header frame and never finish it.
         drop((&local).write_all(b"H"));
         open.push(local);
     }
@@ -344,20 +345,18 @@ fn half_open_requests_are_limited_and_time_out() {
         peak <= before + MAX_REQUESTS + EXTRA_FD_ALLOWANCE,
         "{peak} of {before}"
     );
-    // Those that found no place are closed at once.
+    // Requests over the limit are closed immediately.
     for last in &open[MAX_REQUESTS + 40..] {
         assert_eq!(read_until_closed(last), b"");
     }
-    until(
-        "the end of heads that do not come",
-        STALLED_HEADER_TIMEOUT,
-        || (engine_fd_count(&bench) <= before + 2).then_some(()),
-    );
+    until("stalled requests to time out", STALLED_HEADER_TIMEOUT, || {
+        (engine_fd_count(&bench) <= before + 2).then_some(())
+    });
     assert_still_serving(&bench);
     bench.finish();
 }
 
-/// The front has a descriptor of the engine's end as well, if it keeps it: it can change the flags that both share.
+/// The front process can keep a descriptor for the engine's end of a stream and clear the shared `O_NONBLOCK` flag.
 #[test]
 fn front_process_cannot_block_the_engine() {
     if skip_on_reference("the processes of Berth's engine") {
@@ -374,15 +373,15 @@ fn front_process_cannot_block_the_engine() {
         (&local)
             .write_all(&[header_frame(&export), frame(b'E', b"")].concat())
             .unwrap();
-        // The engine is at work on it, and fills the stream that nobody reads any more.
+        // The export has started and fills the socket buffer, because the test stops reading.
         assert!(read_response_header(&local).contains("\"status\":200"));
         remote.set_nonblocking(false).unwrap();
-        // A little room, so that there is a next call.
+        // Drain part of the buffer so that the engine writes again.
         (&local).read_exact(&mut vec![0; 100_000]).unwrap();
         remote.set_nonblocking(false).unwrap();
         kept.push((local, remote));
     }
-    // Input that never comes, where the engine was told that there is some.
+    // Make the socket readable with one byte, then never send the rest.
     for _ in 0..2 * threads {
         let (local, remote) = intruder.request();
         remote.set_nonblocking(false).unwrap();
@@ -424,7 +423,8 @@ fn front_stderr_cannot_flood_the_log() {
     bench.finish();
 }
 
-/// There is no inner socket that another process could reach: both halves have one end of a pair without a name.
+/// There is no internal socket that another process could connect to: the engine and the front process share
+/// an unnamed socket pair.
 #[test]
 fn privileged_engine_has_no_listening_socket() {
     if skip_on_reference("the processes of Berth's engine") {
@@ -442,7 +442,7 @@ fn privileged_engine_has_no_listening_socket() {
     );
     for line in table.lines().skip(1) {
         let fields: Vec<&str> = line.split_whitespace().collect();
-        // Flags: it listens.
+        // This flag value (`__SO_ACCEPTCON`) marks a listening socket.
         if fields[3] == "00010000" && engine.contains(&format!("socket:[{}]", fields[6])) {
             panic!("the engine itself listens: {line}");
         }

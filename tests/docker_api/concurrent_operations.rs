@@ -1,8 +1,6 @@
-//! Many clients at once at one container: every request is answered, what is told of it is true, and nothing stays.
-#![allow(
-    clippy::print_stdout,
-    reason = "what a run went through is worth a line in its log"
-)]
+//! Many concurrent clients on one container: every request gets a response, the reported state is accurate,
+//! and nothing leaks.
+#![allow(clippy::print_stdout, reason = "diagnostics belong in the test log")]
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,17 +12,17 @@ use crate::TestBench;
 use crate::kills::Api;
 use crate::stress::HostResources;
 
-/// Clients at once.
+/// Number of concurrent clients.
 const CLIENTS: u64 = 8;
 
-/// Operations of all of them when `BERTH_STORM_OPERATIONS` does not say it.
+/// Total operations across all clients, unless `BERTH_STORM_OPERATIONS` is set.
 const OPERATIONS: u64 = 64;
 const FULL_RUN_OPERATIONS: u64 = 200;
 
-/// Longest wait for one answer, on a machine that is busy: no operation takes more than a few runs.
+/// Timeout for one response on a busy machine; no operation takes longer than a few container runs.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What a client may ask for, and the answers that can be true.
+/// The actions a client may request, each with its valid status codes.
 const ACTIONS: [(&str, &[u16]); 8] = [
     ("start", &[204, 304, 409]),
     ("start", &[204, 304, 409]),
@@ -48,7 +46,7 @@ fn state(api: &Api, name: &str) -> Value {
     document.json()["State"].clone()
 }
 
-/// One client's part. Gives what it was told, counted.
+/// Runs one client's random operations. Returns the count for each action and status code.
 fn run_random_client(bench: &TestBench, seed: u64, count: u64) -> BTreeMap<(&'static str, u16), u64> {
     let mut random = fastrand::Rng::with_seed(seed);
     let mut counts = BTreeMap::new();
@@ -57,7 +55,7 @@ fn run_random_client(bench: &TestBench, seed: u64, count: u64) -> BTreeMap<(&'st
         let mut send = |action: &'static str, valid_statuses: &[u16]| {
             let target = format!("/containers/box/{action}");
             let response = request_unix_within(&bench.engine.socket(), "POST", &target, &[], b"", TIMEOUT)
-                .unwrap_or_else(|error| panic!("{action} was not answered: {error}"));
+                .unwrap_or_else(|error| panic!("{action} got no response: {error}"));
             assert!(
                 valid_statuses.contains(&response.status),
                 "{action}: {} {}",
@@ -74,7 +72,8 @@ fn run_random_client(bench: &TestBench, seed: u64, count: u64) -> BTreeMap<(&'st
     counts
 }
 
-/// What an inspect says is so: a process that is said to run does, and nothing runs of one that is said not to.
+/// Asserts that inspect matches reality: the process exists in the container's cgroup exactly when it is
+/// reported as running.
 fn assert_state_matches_host(api: &Api, cgroup: &str) {
     let found = state(api, "box");
     let running = found["Running"] == true;
@@ -113,15 +112,15 @@ fn run_concurrent_operations(flags: &[&str]) {
         counts.collect::<Vec<_>>()
     });
     println!("{flags:?}: {counts:?}");
-    // A policy may be about to start it again: then it is neither running nor at rest for a moment.
-    until("the container to be at rest", TIMEOUT, || {
+    // The restart policy may leave the container in the `restarting` state for a moment.
+    until("the container to settle", TIMEOUT, || {
         let found = state(&api, "box");
         (found["Restarting"] == false).then_some(())
     });
     if flags.is_empty() {
         assert_state_matches_host(&api, &id);
     }
-    // It can be used as if nothing had happened.
+    // The container must still work normally.
     drop(api.request("POST", "/containers/box/unpause", ""));
     bench.docker.ok(&["restart", "-t", "0", "box"]);
     assert_eq!(bench.docker.ok(&["exec", "box", "echo", "there"]), "there");
@@ -132,7 +131,7 @@ fn run_concurrent_operations(flags: &[&str]) {
     bench.docker.ok(&["rm", "-f", "-v", "box"]);
     assert_eq!(bench.docker.ok(&["ps", "-aq"]), "");
     assert_eq!(bench.docker.ok(&["volume", "ls", "-q"]), "");
-    until("the host to be as before", TIMEOUT, || {
+    until("the host to return to its baseline", TIMEOUT, || {
         (HostResources::capture(&bench) == before).then_some(())
     });
     bench.finish();
@@ -140,7 +139,7 @@ fn run_concurrent_operations(flags: &[&str]) {
 
 #[test]
 fn concurrent_operations_leave_container_consistent() {
-    if crate::skip_on_reference("what Berth's own process holds") {
+    if crate::skip_on_reference("resources held by the Berth process") {
         return;
     }
     run_concurrent_operations(&[]);
@@ -148,7 +147,7 @@ fn concurrent_operations_leave_container_consistent() {
 
 #[test]
 fn concurrent_operations_with_restart_policy_leave_container_consistent() {
-    if crate::skip_on_reference("what Berth's own process holds") {
+    if crate::skip_on_reference("resources held by the Berth process") {
         return;
     }
     run_concurrent_operations(&["--restart", "always"]);

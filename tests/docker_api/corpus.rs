@@ -1,6 +1,6 @@
-//! Dockerfiles of the kinds that public projects have. Each is built by the stock client, and the image must be the one
-//! that dockerd makes: files with their modes, owners and contents, and the configuration. `cases/builds/` holds them with
-//! what dockerd made; `corpus/cases.rs` tells how they are written, and `REFERENCE` and `RECORD` are as in
+//! A corpus of Dockerfiles typical of public projects. Each is built with the stock Docker CLI and must yield
+//! the same image as dockerd: file modes, owners, contents and config. `cases/builds/` holds the cases and
+//! dockerd's results, `corpus/cases.rs` describes the format, and `REFERENCE` and `RECORD` work as in
 //! `differential.rs`.
 
 mod cases;
@@ -20,16 +20,16 @@ use crate::TestBench;
 use cases::{Builder, Case, UNEXPLAINED, case_file_path, parse, render, write_context};
 use server::Server;
 
-/// Longest that one build may take.
+/// Timeout per build.
 const BUILD_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Builds at the same time.
+/// Number of parallel builds.
 const CONCURRENCY: usize = 4;
 
-/// Without `BERTH_TEST_FULL` one of so many cases is built.
+/// Without `BERTH_TEST_FULL`, only every Nth case is built.
 const SAMPLE_STEP: usize = 3;
 
-/// Files with cases.
+/// The case files in `cases/builds/`.
 const CASE_FILES: [&str; 16] = [
     "languages",
     "servers",
@@ -49,7 +49,7 @@ const CASE_FILES: [&str; 16] = [
     "mistakes",
 ];
 
-/// What stands for the tools of languages and distributions, and under which names.
+/// A stub script that stands in for compilers and package managers, and the names it is installed under.
 const TOOL_STUB_SCRIPT: &str = include_str!("corpus/tools.sh");
 const TOOL_NAMES: [&str; 40] = [
     "addgroup",
@@ -94,17 +94,17 @@ const TOOL_NAMES: [&str; 40] = [
     "yarn",
 ];
 
-/// The images that cases begin with.
+/// The base images that the cases use.
 const BASES: &str = include_str!("cases/builds/bases.txt");
 
-/// Where BuildKit mounts something for commands, which it leaves in the image.
+/// Mount points that BuildKit creates for `RUN` and leaves in the image.
 const BUILDKIT_MOUNT_POINTS: [&str; 3] = [
     "/dev directory 0755 0:0",
     "/proc directory 0755 0:0",
     "/sys directory 0755 0:0",
 ];
 
-/// Fields of the configuration that are compared.
+/// The image config fields that are compared.
 const FIELDS: [&str; 12] = [
     "Cmd",
     "Entrypoint",
@@ -120,7 +120,7 @@ const FIELDS: [&str; 12] = [
     "WorkingDir",
 ];
 
-/// Writes an archive with the images that cases begin with.
+/// Writes a `docker load` archive of the base images.
 fn write_base_images(bench: &TestBench) -> PathBuf {
     let dir = bench.scratch.join("bases");
     std::fs::create_dir(&dir).unwrap();
@@ -162,7 +162,7 @@ fn write_base_images(bench: &TestBench) -> PathBuf {
     archive
 }
 
-/// This machine's, as images name it.
+/// This machine's architecture, by its OCI name.
 fn architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
@@ -171,12 +171,12 @@ fn architecture() -> &'static str {
     }
 }
 
-/// Whether the client asks for BuildKit.
+/// Whether the client should use BuildKit.
 fn use_buildkit() -> bool {
     std::env::var_os("BUILDKIT").is_some()
 }
 
-/// Takes away the first line if it names docker's own frontend. BuildKit would fetch that from a registry, and has one, too.
+/// Removes a leading `# syntax=docker/dockerfile` line, so BuildKit uses its built-in frontend instead of pulling one.
 fn drop_syntax(dockerfile: &Path) {
     let text = std::fs::read_to_string(dockerfile).unwrap_or_default();
     if let Some((first, rest)) = text.split_once('\n')
@@ -186,7 +186,7 @@ fn drop_syntax(dockerfile: &Path) {
     }
 }
 
-/// Builds all cases, and gives what each one has become or how it has failed.
+/// Builds all cases and returns each one's image description or failure.
 fn build_all(bench: &TestBench, server: &Server, cases: &[Case]) -> Vec<String> {
     let next = AtomicUsize::new(0);
     let is_buildkit = bench.engine.is_reference() && use_buildkit();
@@ -245,7 +245,7 @@ fn build_all(bench: &TestBench, server: &Server, cases: &[Case]) -> Vec<String> 
     cases.iter().map(result).collect()
 }
 
-/// A message in which `SCRATCH` stands for every path below a folder that has another name each time.
+/// Replaces every path under the temporary directory with `SCRATCH`, since its name changes between runs.
 fn without_paths(output: &str, dir: &str) -> String {
     let mut parts = output.split(dir);
     let first = parts.next().unwrap_or_default().to_owned();
@@ -255,7 +255,7 @@ fn without_paths(output: &str, dir: &str) -> String {
     })
 }
 
-/// The end of what a client says tells why; notes in front of it differ from version to version.
+/// The client's last output line, which holds the error. Earlier lines vary between versions.
 fn last_line(output: &str) -> String {
     let line = output
         .lines()
@@ -264,7 +264,7 @@ fn last_line(output: &str) -> String {
     format!("! {line}\n")
 }
 
-/// An image as text: its configuration, and what it has besides the image that all begin with.
+/// Describes an image as text: its config and the files that differ from the common base image.
 fn describe_image(image: &SavedImage, base: &SavedImage) -> String {
     let mut text = String::new();
     for name in FIELDS {
@@ -286,7 +286,7 @@ fn describe_image(image: &SavedImage, base: &SavedImage) -> String {
     {
         writeln!(text, "Author {author}").unwrap();
     }
-    // One that begins with nothing has all its files of its own.
+    // For a `FROM scratch` image, list all files.
     let is_child = image.layers.first() == base.layers.first();
     for (path, shown) in &image.tree {
         if !is_child || base.tree.get(path) != Some(shown) {
@@ -303,20 +303,20 @@ fn describe_image(image: &SavedImage, base: &SavedImage) -> String {
     text
 }
 
-/// The same without some lines.
+/// Removes the given lines from an image description.
 fn without_lines(described: &str, lines: &[&str]) -> String {
     let all = described.split_inclusive('\n');
     all.filter(|line| !lines.contains(&line.trim_end())).collect()
 }
 
-/// Compares answers with what is written, and writes them anew if that is asked for.
+/// Compares the results with the recorded ones, and rewrites the recordings if `RECORD` is set.
 fn compare(files: &mut BTreeMap<&str, Vec<Case>>, builder: Builder, results: Vec<String>) {
     let record = std::env::var_os("RECORD").is_some();
     let mut mismatches = String::new();
     let cases = files.values_mut().flatten();
     for (case, actual) in cases.zip(results) {
         let expected = case.expected(builder);
-        // Each has its own words for a failure.
+        // BuildKit words its errors differently, so only require that both builds fail.
         let messages_differ = builder == Builder::Buildkit;
         let both_fail = messages_differ && actual.starts_with("= ") && expected.starts_with("= ");
         if actual == expected || both_fail {
@@ -325,7 +325,7 @@ fn compare(files: &mut BTreeMap<&str, Vec<Case>>, builder: Builder, results: Vec
         let title = &case.title;
         writeln!(
             mismatches,
-            "=== {title}\n--- wanted\n{expected}--- {builder:?}\n{actual}"
+            "=== {title}\n--- expected\n{expected}--- {builder:?}\n{actual}"
         )
         .unwrap();
         if record {
@@ -346,7 +346,7 @@ fn compare(files: &mut BTreeMap<&str, Vec<Case>>, builder: Builder, results: Vec
 
 #[test]
 fn dockerfile_corpus_matches_recorded_images() {
-    // What cases fetch is served in a network of their own.
+    // Serve the files that cases download in a private network namespace.
     enter_new_netns();
     let bench = TestBench::new();
     let archive = write_base_images(&bench);

@@ -1,4 +1,4 @@
-//! Links in images that lead nowhere: what is mounted on them, or works in them, is where they point.
+//! Dangling symlinks in images: mounts and working directories on them are created at the link target.
 
 use std::fs;
 use std::os::unix::fs::symlink;

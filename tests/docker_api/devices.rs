@@ -22,13 +22,13 @@ fn assert_run_fails(bench: &TestBench, flags: &[&str], message: &str) {
     );
 }
 
-/// The kernel's word for what a process may do.
+/// Reads a field of `/proc/self/status` inside a container.
 fn status(bench: &TestBench, flags: &[&str], field: &str) -> String {
     let line = sh(bench, flags, &format!("grep {field}: /proc/self/status"));
     line.split_whitespace().nth(1).unwrap_or_default().to_owned()
 }
 
-/// The daemon's own bounding set.
+/// The daemon's capability bounding set.
 fn own_bounding_set() -> String {
     let status = fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find(|line| line.starts_with("CapBnd:")).unwrap();
@@ -38,7 +38,7 @@ fn own_bounding_set() -> String {
 #[test]
 fn device_flags_grant_access_to_host_devices() {
     let bench = TestBench::new();
-    // Made anew as another device: `/dev/zero`.
+    // Map `/dev/zero` to a different path in the container.
     let read = "head -c 3 /dev/nought > /dev/null && echo read";
     assert_eq!(sh(&bench, &["--device", "/dev/zero:/dev/nought"], read), "read");
     assert!(
@@ -49,7 +49,8 @@ fn device_flags_grant_access_to_host_devices() {
         )
         .starts_with("crw")
     );
-    // A device that no container has by default: without it a node of the same number cannot be opened.
+    // A device that containers lack by default: without `--device`, a node with the same major and minor
+    // cannot be opened.
     let (path, node) = (
         "/dev/loop-control",
         "mknod /tmp/n c 10 237; head -c 0 < /tmp/n && echo opened; true",
@@ -85,7 +86,7 @@ fn device_flags_grant_access_to_host_devices() {
 
 #[test]
 fn privileged_mode_grants_all_daemon_privileges() {
-    if skip_on_reference("runc does not give what the machine itself lacks") {
+    if skip_on_reference("runc cannot grant capabilities that the host lacks") {
         return;
     }
     let bench = TestBench::new();
@@ -100,7 +101,7 @@ fn privileged_mode_grants_all_daemon_privileges() {
             .count()
     };
     for target in ["/proc/sys", "/proc/kcore", "/sys/firmware", "/proc/keys"] {
-        assert_eq!(of(target), 0, "{target} is covered in\n{mounts}");
+        assert_eq!(of(target), 0, "{target} is masked in\n{mounts}");
     }
     let sys = mounts
         .lines()
@@ -127,7 +128,7 @@ fn privileged_mode_grants_all_daemon_privileges() {
         bench.docker.ok(&["inspect", "--format", format, &masked]),
         "true null"
     );
-    // Another process with more rights than its container.
+    // `exec --privileged` gets more capabilities than its container.
     bench
         .docker
         .ok(&["run", "-d", "--name", "plain", "app", "sleep", "1000"]);
@@ -168,7 +169,7 @@ fn capabilities_are_added_and_dropped_in_every_spelling() {
     }
     if !bench
         .engine
-        .differs("runc does not give what the machine itself lacks")
+        .differs("runc cannot grant capabilities that the host lacks")
     {
         assert_eq!(
             status(&bench, &["--cap-add", "ALL"], "CapEff"),
@@ -233,7 +234,7 @@ fn all_security_opt_forms_are_handled() {
     assert_eq!(status(&bench, &["--security-opt", &option], "Seccomp"), "2");
     if !bench
         .engine
-        .differs("dockerd says nothing of calls that nobody knows")
+        .differs("dockerd does not warn about unknown syscalls")
     {
         fs::write(&profile, text.replace("mkdirat", "mkdri")).unwrap();
         let created = bench
@@ -281,7 +282,7 @@ fn ulimits_groups_and_sysctls_are_applied() {
 fn init_reaps_orphans_and_forwards_signals() {
     let bench = TestBench::new();
     let docker = &bench.docker;
-    // An orphan is reaped: one that is not keeps its directory for ever.
+    // Wait for the orphan to be reaped; a zombie would keep its `/proc` entry forever.
     let script = "orphan=$(sh -c 'sleep 0 > /dev/null & echo $!'); while test -d /proc/$orphan; do true; done; \
                   echo $$ reaped";
     let seen = sh(&bench, &["--init"], script);
@@ -317,7 +318,7 @@ fn init_reaps_orphans_and_forwards_signals() {
         docker.ok(&["inspect", "--format", "{{.State.ExitCode}}", "traps"]),
         "9"
     );
-    // A plain command dies of a signal although it is no init.
+    // Under `--init`, SIGTERM kills even a command that has no signal handler.
     docker.ok(&["run", "-d", "--init", "--name", "plain", "app", "sleep", "1000"]);
     docker.ok(&["stop", "-t", "60", "plain"]);
     assert_eq!(

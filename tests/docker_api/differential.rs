@@ -1,9 +1,9 @@
-//! Command lines of docker's client whose code, output and messages must be those of the real dockerd, recorded in
-//! `cases/`. With `REFERENCE` the records are checked against dockerd itself, with `RECORD` they are written anew.
+//! Docker CLI commands whose exit code, stdout and stderr must match the real dockerd's, as recorded in
+//! `cases/`. `REFERENCE` checks the recordings against dockerd; `RECORD` rewrites them.
 //!
-//! A case is a line for the shell after `$ `, then `= CODE` unless it is 0, then each line of standard output after
-//! `> ` and of standard error after `! `. Where Berth differs on purpose, `~ WHY` and Berth's own answer follow; after
-//! `~ not supported yet` there is none, and Berth either says so or answers as dockerd does.
+//! A case is a shell command after `$ `, then `= CODE` unless it is 0, stdout lines after `> ` and stderr
+//! lines after `! `. An intentional difference is marked `~ WHY`, followed by Berth's output.
+//! `~ not supported yet` has no output: Berth must either report that or match dockerd.
 
 use std::fmt::Write as _;
 use std::os::unix::fs::PermissionsExt;
@@ -15,35 +15,35 @@ use berth_harness::{enter_new_netns, run};
 
 use crate::TestBench;
 
-/// Longest a line may take.
+/// Timeout per command.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 struct Case {
-    /// Remarks before it.
+    /// Comment lines preceding the case.
     comments: String,
     line: String,
-    /// What dockerd answers.
+    /// dockerd's recorded exit code and output.
     transcript: String,
-    /// Why Berth answers otherwise, and what.
+    /// If Berth differs: the reason and Berth's output.
     deviation: Option<(String, String)>,
 }
 
-/// Ends of lines that docker's client prints or does not, as its own threads happen to run.
+/// Suffixes of lines that the Docker CLI prints nondeterministically, because of its own races.
 const RACY_CLIENT_MESSAGES: [&str; 2] = [
     "msg=\"error waiting for container: context canceled\"",
-    // It gives up a copy that it has begun to pack.
+    // Printed when the CLI aborts a copy while still writing the tar archive.
     "io: read/write on closed pipe\"",
 ];
 
-/// What Berth says of what it does not do yet.
+/// Berth's error text for unimplemented features.
 const NOT_SUPPORTED_MESSAGE: &str = "is not supported yet";
 
-/// Stands for a reason that somebody has to write.
+/// Placeholder for a reason that a developer must fill in.
 const UNEXPLAINED: &str = "not explained";
 
 impl Case {
-    /// Whether Berth may refuse it; what it does instead must be what dockerd does.
+    /// Whether Berth may reject this case as unsupported. Otherwise it must match dockerd.
     fn is_pending(&self) -> bool {
         self.deviation
             .as_ref()
@@ -54,7 +54,7 @@ impl Case {
 fn report_mismatch(mismatches: &mut String, line: &str, expected: &str, actual: &str) {
     write!(
         mismatches,
-        "$ {line}\n--- wanted\n{expected}--- answered\n{actual}\n"
+        "$ {line}\n--- expected\n{expected}--- actual\n{actual}\n"
     )
     .unwrap();
 }
@@ -100,7 +100,7 @@ fn render(cases: &[Case]) -> String {
     text
 }
 
-/// Runs one line in the bench's directory, where `docker` is the client on the daemon under test.
+/// Runs a shell command in the test directory, with `docker` pointing at the daemon under test.
 fn run_case(bench: &TestBench, line: &str) -> String {
     let scratch = bench.scratch.path().to_string_lossy().into_owned();
     let mut command = Command::new("sh");
@@ -124,7 +124,7 @@ fn run_case(bench: &TestBench, line: &str) -> String {
     text
 }
 
-/// The text without what differs from run to run: ids, times, ages, addresses, ports, runs of blanks.
+/// Normalizes output that varies between runs: IDs, timestamps, ages, addresses, ports and repeated spaces.
 fn normalize(text: &str) -> String {
     let mut out = String::new();
     for line in text.lines() {
@@ -156,7 +156,7 @@ fn normalize(text: &str) -> String {
     out
 }
 
-/// The message without what says only that runc was called.
+/// Strips the wrapper text that runc and the shim add to error messages.
 fn without_runc(line: &str) -> String {
     let mut line = line.to_owned();
     for message in [
@@ -173,7 +173,7 @@ fn without_runc(line: &str) -> String {
     line
 }
 
-/// Something at the beginning of the text that is another in each run: its length, and what stands for it.
+/// If the text starts with a run-specific value, returns its length and placeholder.
 fn match_variable(text: &str) -> Option<(usize, &'static str)> {
     for (phrase, placeholder) in [("Less than a second", "AGE"), ("About a minute", "AGE")] {
         if text.starts_with(phrase) {
@@ -199,13 +199,13 @@ fn match_variable(text: &str) -> Option<(usize, &'static str)> {
     }
     match_timestamp(text).or_else(|| match_address(text)).or_else(|| {
         let number: u32 = text[..digits].parse().ok()?;
-        // Those that the daemon chooses.
+        // Ephemeral ports assigned by the daemon.
         (digits == 5 && (32_768..=65_535).contains(&number) && !text[digits..].starts_with('.'))
             .then_some((5, "PORT"))
     })
 }
 
-/// A date and time, with whatever belongs to it.
+/// Matches a timestamp, including fractional seconds and time zone.
 fn match_timestamp(text: &str) -> Option<(usize, &'static str)> {
     const SHAPE: &[u8; 19] = b"dddd-dd-dd dd:dd:dd";
     let bytes = text.as_bytes();
@@ -215,7 +215,7 @@ fn match_timestamp(text: &str) -> Option<(usize, &'static str)> {
             b' ' => matches!(byte, b' ' | b'T'),
             _ => byte == shape,
         });
-    // The time that stands for none is always the same.
+    // Keep Go's zero time, which is constant.
     if !fits || text.starts_with("0001-") {
         return None;
     }
@@ -233,7 +233,7 @@ fn match_timestamp(text: &str) -> Option<(usize, &'static str)> {
     Some((length, "TIME"))
 }
 
-/// An address of the daemon's own bridge, or of a network card.
+/// Matches an IP address on the daemon's bridge, or a MAC address.
 fn match_address(text: &str) -> Option<(usize, &'static str)> {
     if text.starts_with("02:42:") && text.len() >= 17 {
         return Some((17, "MAC"));
@@ -254,7 +254,7 @@ fn case_file_path(name: &str) -> PathBuf {
         .join(format!("{name}.txt"))
 }
 
-/// Puts a `docker` into the bench's directory that is the client with its daemon.
+/// Writes a `docker` wrapper script that runs the client against the daemon under test.
 fn write_docker_wrapper(bench: &TestBench) {
     let dir = bench.scratch.join("bin");
     std::fs::create_dir(&dir).unwrap();
@@ -275,12 +275,12 @@ fn write_docker_wrapper(bench: &TestBench) {
 }
 
 fn check(name: &str) {
-    // The ports and subnets of the cases are nobody else's in a network of their own.
+    // A private network namespace avoids conflicts with the cases' ports and subnets.
     enter_new_netns();
-    // The transcripts have the messages of Debian's client.
+    // The transcripts were recorded with Debian's Docker CLI.
     let bench = TestBench::start(&[], |clients| clients.into_iter().next_back().unwrap());
     write_docker_wrapper(&bench);
-    // Berth's own, which is there from the start.
+    // Remove Berth's built-in image.
     bench.docker.run(&["rmi", "berth/hello"]);
     let path = case_file_path(name);
     let mut cases = parse(&std::fs::read_to_string(&path).unwrap());

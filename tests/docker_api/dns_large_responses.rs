@@ -1,6 +1,6 @@
-//! The resolver of containers with answers that are too long for a datagram: what a client gets by which way.
+//! The embedded DNS resolver with responses too large for a UDP datagram: truncation, EDNS and TCP.
 //!
-//! The questions are asked from within a container's network, as its programs would.
+//! Queries are sent from inside a container's network namespace, as its programs would send them.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -14,16 +14,16 @@ use crate::{TestBench, skip_on_reference};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Where a container finds its resolver.
+/// Address of the embedded DNS resolver inside a container.
 const RESOLVER: (Ipv4Addr, u16) = (Ipv4Addr::new(127, 0, 0, 11), 53);
 
-/// Streams that the resolver holds for one container.
+/// Maximum number of TCP connections the resolver holds per container.
 const MAX_TCP_CONNECTIONS: usize = 16;
 
-/// Records of the long answer.
+/// Number of records in the large DNS response.
 const RECORD_COUNT: u8 = 100;
 
-/// A question for the addresses of a name, and how many bytes a datagram may have that answers it.
+/// Builds an A query, optionally with an EDNS UDP payload size.
 fn query(name: &str, udp_size: Option<u16>) -> Vec<u8> {
     let mut bytes = vec![
         0xab,
@@ -52,7 +52,7 @@ fn query(name: &str, udp_size: Option<u16>) -> Vec<u8> {
     bytes
 }
 
-/// What an answer says: cut or whole, with how many records.
+/// Summarizes a DNS response as `cut` (TC bit set) or `whole`, plus its record count.
 fn summarize(response: &[u8]) -> String {
     let kind = if response[2] & 2 == 0 { "whole" } else { "cut" };
     format!("{kind} {}", u16::from_be_bytes([response[6], response[7]]))
@@ -71,7 +71,7 @@ fn read_framed(stream: &mut TcpStream) -> std::io::Result<Vec<u8>> {
     Ok(message)
 }
 
-/// The server's answer to any question: all records by a stream, and a datagram that says so.
+/// Builds the upstream server's response: all records for TCP, or an empty truncated response for UDP (`records` is 0).
 fn build_response(query: &[u8], records: u8) -> Vec<u8> {
     let end = 12 + query[12..].iter().position(|byte| *byte == 0).unwrap() + 5;
     let mut bytes = query[..end].to_vec();
@@ -85,7 +85,7 @@ fn build_response(query: &[u8], records: u8) -> Vec<u8> {
     bytes
 }
 
-/// A name server on an address of loopback.
+/// Starts a fake upstream DNS server on a loopback address.
 fn start_dns_server(address: &str) {
     let socket = UdpSocket::bind((address, 53)).unwrap();
     let listener = TcpListener::bind((address, 53)).unwrap();
@@ -105,7 +105,7 @@ fn start_dns_server(address: &str) {
     });
 }
 
-/// Runs `work` in the network of a container.
+/// Runs `work` in a container's network namespace.
 fn in_container_netns<T: Send>(bench: &TestBench, name: &str, work: impl FnOnce() -> T + Send) -> T {
     let pid = bench.docker.inspect(name, "/State/Pid");
     thread::scope(|scope| {
@@ -167,7 +167,7 @@ fn start_with_dns() -> TestBench {
 
 #[test]
 fn large_dns_responses_need_tcp_or_edns() {
-    if skip_on_reference("dockerd asks a server on loopback from within the container") {
+    if skip_on_reference("dockerd queries a server on loopback from within the container") {
         return;
     }
     let bench = start_with_dns();
@@ -180,7 +180,7 @@ fn large_dns_responses_need_tcp_or_edns() {
                 "{udp_size:?}"
             );
         }
-        // Several questions on one stream, of names here and elsewhere.
+        // Several queries on one TCP connection, for both local and external names.
         let mut stream = connect();
         for (name, expected) in [
             ("web", "whole 1"),
@@ -213,17 +213,17 @@ fn idle_and_malformed_connections_do_not_starve_the_resolver() {
         ] {
             let mut stream = connect();
             stream.write_all(garbage).unwrap();
-            // A reset ends it as well.
+            // A connection reset also counts as closed.
             let _ = stream.read_to_end(&mut Vec::new());
         }
         let mut idle: Vec<TcpStream> = (0..MAX_TCP_CONNECTIONS).map(|_| connect()).collect();
-        // The next one has to wait for their end, and no longer.
+        // The next connection waits only until the idle ones time out.
         let response = query_tcp(&mut connect(), &query);
         assert_eq!(summarize(&response), "whole 1");
         let ended = idle[0].read(&mut [0]);
         assert!(matches!(ended, Ok(0)), "{ended:?}");
     });
-    until("an answer for the other container", TIMEOUT, || {
+    until("a DNS response for the other container", TIMEOUT, || {
         let response = in_container_netns(&bench, "web", || query_tcp(&mut connect(), &query("user", None)));
         (summarize(&response) == "whole 1").then_some(())
     });

@@ -1,5 +1,5 @@
-//! An image that has one layer twice, as BuildKit makes them of two lines that do the same: it runs, can be built on, and goes
-//! on its journeys as it is.
+//! An image that contains the same layer twice, as BuildKit produces for two equivalent instructions. It must
+//! run, work as a base image, and survive save and load unchanged.
 
 use std::fs;
 use std::path::Path;
@@ -15,7 +15,7 @@ fn tar(args: &[&str], dir: &Path) {
     run(Command::new("tar").arg("-C").arg(dir).args(args), TIMEOUT).ok();
 }
 
-/// The image `app` under the name `twice`, with its only layer two times.
+/// Creates an archive of the `app` image, tagged `twice`, with its only layer duplicated.
 fn duplicate_layer_archive(bench: &TestBench) -> String {
     let dir = bench.scratch.join("saved");
     fs::create_dir(&dir).unwrap();
@@ -58,7 +58,7 @@ fn image_can_contain_a_duplicate_layer() {
     fs::write(dir.join("Dockerfile"), dockerfile).unwrap();
     docker.ok(&["build", "-q", "-t", "above", &dir.to_string_lossy()]);
     assert_eq!(docker.ok(&["run", "--rm", "above"]), "made");
-    // Out and in again, with all its layers.
+    // A save/load round trip keeps all layers.
     let saved = bench.scratch.join("above.tar").to_string_lossy().into_owned();
     docker.ok(&["save", "-o", &saved, "above", "twice"]);
     docker.ok(&["rmi", "above", "twice"]);

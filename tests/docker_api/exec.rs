@@ -1,4 +1,4 @@
-//! Terminals, and further processes in running containers.
+//! TTYs and `docker exec`.
 
 use std::io::Write;
 use std::process::Stdio;
@@ -26,7 +26,7 @@ fn force_remove(bench: &TestBench, name: &str) {
 fn container_can_have_a_tty() {
     with_each_client(&[], |bench| {
         let docker = &bench.docker;
-        // Without a terminal of the client's own it is a stream like any other.
+        // If the client has no TTY itself, the output is an ordinary stream.
         let output = docker.ok(&[
             "run",
             "--name",
@@ -41,11 +41,11 @@ fn container_can_have_a_tty() {
         assert_eq!(docker.ok(&["logs", "plain"]), output);
         let mut shell = spawn_in_pty(bench, &["run", "--rm", "-it", "--name", "shell", "app", "sh"]);
         shell.expect_output("#");
-        // The client tells the size when the container runs already.
+        // The client sends the window size only after the container has started.
         shell.send_keys("until busybox stty size | busybox grep -v '^0 0'; do busybox usleep 20000; done\r");
         shell.send_keys("echo size: $(busybox stty size) on $(busybox tty)\r");
         shell.expect_output("size: 31 97 on /dev/pts/0\r");
-        // Said by the process that is to be interrupted: before it has the terminal, Ctrl-C would reach nobody.
+        // The process to be interrupted prints the marker itself: Ctrl-C would be lost until it is in the foreground.
         shell.send_keys("sh -c 'echo go; exec sleep 100'\r");
         shell.expect_output("\r\ngo\r");
         shell.send_keys("\u{3}");
@@ -163,7 +163,8 @@ fn exec_inherits_container_environment_and_privileges() {
             ),
             "same"
         );
-        // Nothing but its streams is open (and the directory that is listed), and its parent is nobody that it can see.
+        // The exec process has only stdio open (plus the directory `ls` is reading), and its parent is
+        // outside the PID namespace.
         let listed = docker.ok(&["exec", "box", "ls", "/proc/self/fd"]);
         assert_eq!(listed, "0\n1\n2\n3");
         let parent = docker.ok(&["exec", "box", "grep", "PPid", "/proc/self/status"]);
@@ -208,7 +209,7 @@ fn exit_codes_and_messages_of_exec() {
             "{code} {text}"
         );
         docker.ok(&["kill", "box"]);
-        until("the end", TIMEOUT, || {
+        until("the container to exit", TIMEOUT, || {
             (docker.ok(&["ps", "-q"]).is_empty()).then_some(())
         });
         let (code, text) = exec(&["box", "true"]);
@@ -242,7 +243,7 @@ fn exec_supports_stdin_tty_and_detach() {
             (pid.code == 0 && !pid.stdout.is_empty()).then_some(ids)
         });
         assert_eq!(listed, "1");
-        // It ends with its container, and nothing stays.
+        // The detached process exits with its container and leaves nothing behind.
         force_remove(bench, "box");
         let now = std::time::SystemTime::now()
             .duration_since(std::time::UNIX_EPOCH)
@@ -267,7 +268,8 @@ fn exec_cannot_be_used_to_escape() {
             .run(&["exec", "-w", &directory, "box", "ls", "../../.."]);
         assert_ne!(finished.code, 0, "{directory}: {}", finished.stdout);
     }
-    // The program behind a process that enters must not be reached by what runs inside.
+    // Container processes must not be able to reach the runtime binary through `/proc/PID/exe` of a starting
+    // exec process.
     let watch = "while :; do for p in /proc/[0-9]*; do test $p = /proc/1 || test $p = /proc/$$ || \
         { busybox readlink $p/exe; busybox ls $p/fd; }; done; done > /tmp/seen 2>/dev/null";
     bench.docker.ok(&["exec", "-d", "box", "sh", "-c", watch]);
@@ -285,8 +287,8 @@ fn exec_cannot_be_used_to_escape() {
     bench.finish();
 }
 
-/// Small clients ask for no upgrade, read to the end of the answer, and look at the exit code next. What they say of a terminal
-/// when they start is how they read.
+/// Minimal clients skip the connection upgrade, read the response to EOF and then query the exit code. `Tty`
+/// in the start request selects raw or multiplexed framing.
 #[test]
 fn exec_without_upgrade_gets_eof_and_requested_framing() {
     let bench = TestBench::start(&[], |clients| clients.into_iter().next().unwrap());
@@ -312,7 +314,7 @@ fn exec_without_upgrade_gets_eof_and_requested_framing() {
             assert_eq!(
                 response.text(),
                 expected,
-                "made with {create_tty}, started with {start_tty}"
+                "created with {create_tty}, started with {start_tty}"
             );
             let state = request_unix(&socket, "GET", &format!("/exec/{exec}/json"), &[], b"").unwrap();
             let state = state.json();

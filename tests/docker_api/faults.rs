@@ -1,4 +1,4 @@
-//! Bad input and faults: a clear message that names the thing, the right status, nothing lost, nothing left.
+//! Bad input and failures: errors name the offending object and have the right status, and nothing is lost or leaked.
 
 use std::io::{Read, Write};
 use std::net::TcpListener;
@@ -70,7 +70,7 @@ fn name_and_port_conflicts_are_reported() {
     );
     let other = TcpListener::bind(("127.0.0.1", 0)).unwrap();
     let held = format!("{}:80", other.local_addr().unwrap());
-    // Held by another program and not by a container, dockerd says: address already in use.
+    // If a non-container process holds the port, dockerd reports "address already in use".
     assert_fails(
         &bench,
         &["run", "--name", "third", "-p", &held, "app", "true"],
@@ -103,7 +103,7 @@ fn unsupported_options_are_rejected_by_name() {
     ] {
         let line = [&["run", "--rm"], flags, &["app", "true"]].concat();
         let finished = bench.docker.run(&line);
-        // The client makes its code from the words: a file that is not there gives 127.
+        // The Docker CLI derives its exit code from the error text: a missing file gives 127.
         let code = if flags[0] == "--device" { 127 } else { 125 };
         assert_eq!(finished.code, code, "{flags:?}: {}", finished.stderr);
         assert!(
@@ -115,7 +115,7 @@ fn unsupported_options_are_rejected_by_name() {
     assert_eq!(bench.docker.ok(&["ps", "-aq"]), "");
     if !bench
         .engine
-        .differs("dockerd takes any words for a parent of control groups")
+        .differs("dockerd accepts any string as cgroup parent")
     {
         assert_fails(
             &bench,
@@ -160,7 +160,7 @@ fn malformed_requests_get_json_error_responses() {
     ] {
         let response = request_unix(&socket, method, target, &json, body).unwrap();
         let unclassified =
-            response.status == 500 && bench.engine.differs("dockerd says 500 of malformed requests");
+            response.status == 500 && bench.engine.differs("dockerd returns 500 for malformed requests");
         assert!(
             response.status == status || unclassified,
             "{method} {target}: {} {}",
@@ -237,7 +237,8 @@ fn socket_is_restricted_to_root_and_its_group() {
     bench.finish();
 }
 
-/// An engine that does not start, on these parts of the scratch directory and on the bridge that is there; what it says.
+/// Starts a second engine on the given scratch subdirectories and the existing bridge, expects it to fail,
+/// and returns its stderr.
 fn engine_start_error(bench: &TestBench, data: &str, run: &str) -> String {
     let (path, name) = (bench.scratch.path(), bench.scratch.name());
     let at = |part: &str| path.join(part).to_string_lossy().into_owned();
@@ -273,7 +274,7 @@ fn second_engine_cannot_take_over_directories_in_use() {
         let output = engine_start_error(&bench, data, run);
         assert!(output.contains("in use by another berth"), "{output}");
     }
-    // Whoever mistypes the directory when the engine is started again loses no container by it.
+    // Restarting the engine with a mistyped data directory must not lose any container.
     bench.engine.kill();
     let output = engine_start_error(&bench, "engine2", "run");
     assert!(
@@ -327,8 +328,8 @@ fn unknown_data_directory_version_is_rejected() {
     assert!(finished.stderr.contains("99"), "{}", finished.stderr);
 }
 
-/// The answer comes before the request is whole: it is read all the same, also by a client that takes nothing before it
-/// has sent everything.
+/// When the engine responds early, it still drains the request body, so a client that reads only after
+/// sending everything gets the response.
 #[test]
 fn early_response_reaches_client_that_is_still_sending() {
     const LENGTH: usize = 4 * 1024 * 1024;
@@ -337,7 +338,7 @@ fn early_response_reaches_client_that_is_still_sending() {
         ("POST", "/no/such/page"),
         ("PUT", "/containers/ghost/archive?path=/"),
     ];
-    if skip_on_reference("what is loaded is loaded by dockerd") {
+    if skip_on_reference("Berth's handling of unread request bodies") {
         return;
     }
     for options in [&[][..], &["--privilege-split"]] {

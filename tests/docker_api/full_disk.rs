@@ -1,8 +1,6 @@
-//! No room under the engine's data directory: what needs room is refused, all else goes on, and later everything does.
-#![allow(
-    clippy::print_stdout,
-    reason = "what a run went through is worth a line in its log"
-)]
+//! The disk under the engine's data directory is full: operations that need space fail, the rest keep
+//! working, and everything recovers once space is freed.
+#![allow(clippy::print_stdout, reason = "diagnostics belong in the test log")]
 
 use std::fs::File;
 use std::path::Path;
@@ -16,24 +14,24 @@ use berth_harness::{
 
 use crate::berth;
 
-/// Longest wait for a state.
+/// Timeout for reaching an expected state.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Room for a debug build of the engine's own image too; the file behind it is sparse.
+/// Disk size, large enough for a debug build of the engine's built-in image. The backing file is sparse.
 const DISK_SIZE_MIB: u64 = 1024;
 
 /// An engine whose data is on a small disk.
 struct SmallDiskEngine {
     engine: Engine,
     docker: DockerCli,
-    /// None after it was taken away.
+    /// `None` once the disk has been removed.
     disk: Option<Disk>,
     scratch: Scratch,
 }
 
 impl Drop for SmallDiskEngine {
     fn drop(&mut self) {
-        // The engine that ends everything after a failure needs room.
+        // Engine teardown after a test failure needs free space.
         drop(std::fs::remove_file(self.scratch.join("engine").join("fill")));
         if std::thread::panicking() {
             println!("the engine's log:\n{}", self.engine.log());
@@ -85,11 +83,11 @@ fn full_disk_keeps_containers_running_and_is_recoverable() {
     docker.ok(&["run", "-d", "--name", "tells", "app", "sh", "-c", script]);
     docker.ok(&["create", "--name", "waits", "app", "sleep", "1000"]);
     let fill_file = small.disk.as_ref().unwrap().fill();
-    // The records have room of their own, the files of a container need some.
+    // Container records use reserved space, but starting a container needs free space for its files.
     docker.ok(&["create", "--name", "new", "app", "true"]);
     docker.ok(&["rename", "new", "renamed"]);
     let refused = docker.run(&["start", "waits"]);
-    assert_ne!(refused.code, 0, "there is no room for its files");
+    assert_ne!(refused.code, 0, "there is no space for its files");
     assert!(
         refused.stderr.contains("No space left on device"),
         "{}",
@@ -103,7 +101,7 @@ fn full_disk_keeps_containers_running_and_is_recoverable() {
     assert!(docker.ok(&["logs", "talks"]).starts_with("word\nword\n"));
     docker.ok(&["stop", "talks"]);
     assert_eq!(small.state("talks"), "exited 5");
-    // An engine starts without room as well, again and again, and takes over what runs.
+    // The engine can restart repeatedly on a full disk and adopts the running containers.
     for _ in 0..3 {
         small.engine.kill();
         small.engine.restart();
@@ -114,9 +112,9 @@ fn full_disk_keeps_containers_running_and_is_recoverable() {
     assert_eq!(small.state("waits"), "created 128");
     docker.ok(&["rm", "talks"]);
     std::fs::remove_file(fill_file).unwrap();
-    // There is room again: everything works without another start of the engine, and the log says what it lacks.
+    // Once space is freed, everything works without an engine restart, and the container log reports the dropped lines.
     let missing = "lines are missing here: No space left on device";
-    until("a log to tell of lost lines", TIMEOUT, || {
+    until("the log to report dropped lines", TIMEOUT, || {
         let stderr = docker.run(&["logs", "tells"]).stderr;
         stderr.contains(missing).then_some(())
     });
@@ -137,7 +135,7 @@ fn full_disk_keeps_containers_running_and_is_recoverable() {
     small.finish();
 }
 
-/// Leaves so many MiB free.
+/// Fills the disk until only `mebibytes` MiB are free.
 fn fill_disk_leaving(disk: &Path, mebibytes: u64) -> std::path::PathBuf {
     let mut command = Command::new("df");
     let free = run(command.args(["--output=avail", "-B1M"]).arg(disk), TIMEOUT);
@@ -151,12 +149,12 @@ fn fill_disk_leaving(disk: &Path, mebibytes: u64) -> std::path::PathBuf {
 
 #[test]
 fn downloaded_layer_is_kept_when_disk_is_too_full_to_unpack() {
-    /// What containers keep for themselves.
+    /// Free space reserved for containers, in MiB.
     const RESERVED_MIB: u64 = 1024;
     let small = SmallDiskEngine::new(RESERVED_MIB + 600);
     let registry = Registry::start(&small.scratch);
     let gate = RegistryProxy::open(registry.address(), ProxyRules::default());
-    // Short on its way, long on the disk.
+    // A layer of zeros: small when compressed, large when unpacked.
     let dir = small.scratch.join("long");
     std::fs::create_dir(&dir).unwrap();
     let zeros = File::create(dir.join("zeros")).unwrap();
@@ -171,7 +169,7 @@ fn downloaded_layer_is_kept_when_disk_is_too_full_to_unpack() {
     docker.ok(&["push", &name]);
     docker.ok(&["rmi", &name]);
     drop(gate.requests());
-    // Blobs that are asked for from their beginning: the configuration each time, the layer once.
+    // Counts blob requests without a `Range` header: the config on every pull, the layer only once.
     let full_downloads = || {
         let requests = gate.requests().into_iter();
         let blobs = requests.filter(|line| line.starts_with("GET ") && line.contains("/blobs/"));

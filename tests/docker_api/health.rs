@@ -1,4 +1,4 @@
-//! Health checks: what probes say is seen everywhere, and a probe that hangs does no harm.
+//! Health checks: probe results appear in `inspect`, `ps` and events, and a hung probe does no harm.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::{TestBench, skip_on_reference, with_each_client};
 
-/// Longest wait for a status.
+/// Timeout for reaching an expected health status.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn health(bench: &TestBench, name: &str) -> Value {
@@ -79,7 +79,7 @@ fn probe_results_determine_health_status() {
             "box"
         );
         assert_eq!(docker.ok(&["ps", "-q", "--filter", "health=unhealthy"]), "");
-        until("the five results that are kept", TIMEOUT, || {
+        until("five successful results in the health log", TIMEOUT, || {
             let log = health(bench, "box")["Log"].as_array().unwrap().clone();
             let good = |entry: &Value| entry["ExitCode"] == 0;
             (log.len() == 5 && log.iter().all(good)).then_some(())
@@ -142,11 +142,11 @@ fn a_probe_that_hangs_is_killed() {
         assert!(
             output == "Health check exceeded timeout (1s): begun\n"
                 || output == "Health check exceeded timeout (1s)"
-                    && bench.engine.differs("dockerd 20.10 drops what the probe printed"),
+                    && bench.engine.differs("dockerd 20.10 drops the probe's output"),
             "{output}"
         );
-        // The shell of each probe is killed; no more than the present one is there.
-        until("no probes of before", TIMEOUT, || {
+        // Each timed-out probe's shell is killed, so at most the current one is running.
+        until("earlier probes to be killed", TIMEOUT, || {
             let shown = docker.ok(&["top", "box", "-o", "pid,args"]);
             (shown.matches("echo begun").count() <= 1).then_some(())
         });
@@ -181,7 +181,7 @@ fn image_health_check_is_inherited_and_survives_engine_restart() {
     assert_eq!(health(&bench, "box")["Status"], "unhealthy");
     bench.docker.ok(&["exec", "box", "touch", "/well"]);
     wait_for_health(&bench, "box", "healthy");
-    // Nothing is looked at while it is paused, and again after that.
+    // Probes stop while the container is paused and resume afterwards.
     bench.docker.ok(&["pause", "box"]);
     bench.docker.ok(&["unpause", "box"]);
     bench.docker.ok(&["exec", "box", "busybox", "rm", "/well"]);
@@ -204,7 +204,7 @@ fn image_health_check_is_inherited_and_survives_engine_restart() {
     bench.finish();
 }
 
-/// What a probe has started ends with it.
+/// A probe's child processes are killed with it.
 #[test]
 fn timed_out_probe_leaves_no_child_processes() {
     let bench = TestBench::new();
@@ -212,7 +212,7 @@ fn timed_out_probe_leaves_no_child_processes() {
     let flags = ["--health-timeout", "1s", "--health-retries", "1"];
     run_with_health_check(&bench, "box", check, &flags);
     wait_for_health(&bench, "box", "unhealthy");
-    until("the end of all that probes began", TIMEOUT, || {
+    until("all probe processes to exit", TIMEOUT, || {
         let output = bench.docker.ok(&["top", "box", "-o", "pid,args"]);
         (!output.contains("7777")).then_some(())
     });

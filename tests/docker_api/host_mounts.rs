@@ -1,4 +1,5 @@
-//! What a container has of its host when it is told so: folders in place of its own, mounts that come later, names.
+//! Host resources shared with a container on request: bind mounts over `/dev`, `/sys` and `/proc`, mount
+//! propagation and `/etc/hosts`.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -24,7 +25,7 @@ fn host_dev_sys_and_proc_can_be_bind_mounted() {
             .ok(&["run", "--rm", "app", "busybox", "stat", "-c", "%d %i", path]);
         assert_ne!(output, own, "{path}");
     }
-    // With a terminal, and what every program needs.
+    // With the host's `/dev` mounted, the TTY and the standard devices still work.
     let script = "test -t 0 && echo x > /dev/null && busybox head -c 4 /dev/urandom | busybox wc -c";
     let run = ["run", "-d", "-t", "--name", "tool", "-v", "/dev:/dev"];
     bench
@@ -45,7 +46,8 @@ fn host_dev_sys_and_proc_can_be_bind_mounted() {
     bench.finish();
 }
 
-/// Moves the calling thread, and what it will start, into mounts of its own, which travel among each other and not to the host.
+/// Moves the calling thread and its future children into a new mount namespace. Mounts propagate among them
+/// but not to the host.
 fn unshare_mount_namespace() {
     unshare(CloneFlags::CLONE_NEWNS).unwrap();
     mount(&["--make-rslave", "/"]);
@@ -80,7 +82,7 @@ fn later_host_mounts_propagate_into_bind_mount_of_root() {
         ""
     );
     bench.docker.ok(&["rm", "-f", "files"]);
-    // Any other folder stays as it was at the start.
+    // Bind mounts of other directories default to `rprivate`.
     let other = bench.scratch.join("other");
     let run = [
         "create",
@@ -113,7 +115,7 @@ fn host_network_uses_the_hosts_etc_hosts() {
     };
     let on_host = fs::read_to_string("/etc/hosts").unwrap();
     assert_eq!(names(&[]).trim(), on_host.trim());
-    // Names of its own go before that, as with dockerd.
+    // `--add-host` entries take precedence, as in dockerd.
     assert!(names(&["--add-host", "nas:10.1.1.9"]).contains("10.1.1.9\tnas"));
     bench.finish();
 }

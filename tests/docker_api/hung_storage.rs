@@ -1,4 +1,4 @@
-//! The storage under a container hangs: whoever wants the container to end is told in time what it waits for.
+//! A container's storage hangs: `stop` and `restart` fail promptly and name the file that the container is blocked on.
 
 use std::time::{Duration, Instant};
 
@@ -8,15 +8,15 @@ use crate::{TestBench, skip_on_reference};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// In a second, the grace time, and what the engine gives a killed process.
+/// Time limit that covers the one-second grace period plus the engine's wait after SIGKILL.
 const MAX_STOP_DURATION: Duration = Duration::from_secs(20);
 
 #[test]
 fn a_container_whose_storage_hangs_does_not_hang_its_clients() {
-    if skip_on_reference("a message of Berth's") {
+    if skip_on_reference("a Berth-specific error message") {
         return;
     }
-    /// Room for a file system.
+    /// Just large enough for a filesystem.
     const DISK_SIZE_MIB: u64 = 16;
     let mut bench = TestBench::new();
     let disk = Disk::new(
@@ -51,7 +51,7 @@ fn a_container_whose_storage_hangs_does_not_hang_its_clients() {
     assert_eq!(state("stops"), "running");
     let before = docker.inspect("returns", "/State/Pid");
     disk.unfreeze();
-    until("both wishes to come true", TIMEOUT, || {
+    until("the stop and the restart to complete", TIMEOUT, || {
         let now = docker.inspect("returns", "/State/Pid");
         (state("stops") == "exited" && state("returns") == "running" && now != before).then_some(())
     });

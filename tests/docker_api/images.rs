@@ -1,4 +1,4 @@
-//! Images as clients list, import and build them, and the events of all that.
+//! Listing, importing and building images, and the related events.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -13,14 +13,14 @@ use serde_json::Value;
 
 use crate::{TestBench, skip_on_reference, with_each_client};
 
-/// Longest a program may take.
+/// Timeout for external commands.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
 fn platform_aliases_are_accepted() {
     with_each_client(&[], |bench| {
         let docker = &bench.docker;
-        // `x86_64` where images say `amd64`.
+        // For example `x86_64`, which image manifests call `amd64`.
         let platform = format!("linux/{}", std::env::consts::ARCH);
         let ran = docker.ok(&["run", "--rm", "--platform", &platform, "app", "echo", "ran"]);
         assert_eq!(ran, "ran");
@@ -62,7 +62,7 @@ fn image_list_by_name_omits_other_tags() {
         assert_eq!(listed(&[&name]), format!("{name}:latest"));
         assert_eq!(listed(&["ghost"]), "");
         assert_eq!(listed(&[]), format!("{name}:latest app:latest other:1"));
-        // Without its names it has the digest of the registry, and counts as dangling.
+        // An image with no tags keeps its registry digest and counts as dangling.
         for name in ["app", "other:1", &name] {
             docker.ok(&["rmi", name]);
         }
@@ -101,7 +101,7 @@ fn past_events_are_replayed_with_since_and_until() {
             let all = ["events", "--format", "{{.Action}} {{.Actor.Attributes.name}}"];
             docker.ok(&[&all, args].concat())
         };
-        // Clients count in whole seconds.
+        // Docker clients use timestamps in whole seconds.
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
         let soon = (now.as_secs() + 1).to_string();
         let past = events(&["--until", &soon]);
@@ -114,7 +114,7 @@ fn past_events_are_replayed_with_since_and_until() {
     });
 }
 
-/// Many programs have to send something, and have no login.
+/// Many clients send a placeholder auth header when they have no credentials.
 #[test]
 fn placeholder_credentials_are_treated_as_anonymous() {
     let bench = TestBench::new();
@@ -140,7 +140,7 @@ fn placeholder_credentials_are_treated_as_anonymous() {
         );
         request_ok("GET", &format!("/distribution/{name}/json"), &headers, b"");
     }
-    // Old clients have them in the body.
+    // Old clients send the credentials in the request body.
     for body in ["{}", r#"{"username":"","password":"","email":""}"#] {
         request_ok(
             "POST",
@@ -164,7 +164,7 @@ fn placeholder_credentials_are_treated_as_anonymous() {
     bench.finish();
 }
 
-/// Serves one file to everybody, and gives its URL.
+/// Serves one file over HTTP and returns its URL.
 fn serve(file: &Path) -> String {
     let content = fs::read(file).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -172,7 +172,7 @@ fn serve(file: &Path) -> String {
     thread::spawn(move || {
         for mut socket in listener.incoming().flatten() {
             let mut request_bytes = [0; 4096];
-            // A client that goes away wants nothing.
+            // Ignore I/O errors from clients that disconnect.
             let _ = socket.read(&mut request_bytes);
             let _ = write!(
                 socket,
@@ -206,10 +206,7 @@ fn import_from_url_and_for_another_platform() {
             .run(&["import", "http://127.0.0.1:1/nothing.tar"])
             .assert_fails("refused");
         let file = archive.to_string_lossy().into_owned();
-        if !bench
-            .engine
-            .differs("dockerd 20.10 takes the processor of this machine")
-        {
+        if !bench.engine.differs("dockerd 20.10 uses the host's architecture") {
             docker.ok(&["import", "--platform", "linux/armhf", &file, "arm"]);
             assert_eq!(inspected("arm"), "linux/arm Imported from -");
         }
@@ -220,7 +217,7 @@ fn import_from_url_and_for_another_platform() {
 
 #[test]
 fn berth_cli_imports_from_url() {
-    if skip_on_reference("it is about berth's own commands") {
+    if skip_on_reference("the berth CLI") {
         return;
     }
     let bench = TestBench::new();
@@ -234,7 +231,7 @@ fn berth_cli_imports_from_url() {
     bench.finish();
 }
 
-/// A pattern of what is in a folder leaves the folder.
+/// A `.dockerignore` pattern that matches a directory's contents keeps the directory itself.
 #[test]
 fn dockerignore_keeps_directory_with_excluded_contents() {
     with_each_client(&[], |bench| {
@@ -264,7 +261,7 @@ fn dockerignore_keeps_directory_with_excluded_contents() {
 
 #[test]
 fn pulls_image_index_without_platform() {
-    if skip_on_reference("dockerd takes such ones since 23") {
+    if skip_on_reference("dockerd accepts such indexes since version 23") {
         return;
     }
     let bench = TestBench::new();

@@ -1,4 +1,4 @@
-//! What a container sees of itself and of its host.
+//! Container isolation: capabilities, namespaces, mounts, seccomp, resource limits and network modes.
 
 use berth_harness::{Hosts, need_root};
 
@@ -60,13 +60,13 @@ fn container_has_its_own_namespaces() {
         let shared = kind == "cgroup"
             && bench
                 .engine
-                .differs("dockerd shares it where the host has version 1");
+                .differs("dockerd shares the cgroup namespace on cgroup v1 hosts");
         assert!(
             shared || !inside.contains(&*outside),
             "{kind} is the host's: {inside}"
         );
     }
-    // Without `--userns-remap` its users are the host's.
+    // Without `--userns-remap` the container shares the host's user namespace.
     let users = std::fs::read_link("/proc/thread-self/ns/user").unwrap();
     assert_eq!(
         sh(&bench, &[], "echo $$; busybox readlink /proc/self/ns/user"),
@@ -106,7 +106,7 @@ fn container_has_standard_mounts_and_devices() {
         assert!(line.contains(expected), "{expected} is missing in {line}");
     }
     let devices = sh(&bench, &[], "ls /dev");
-    // A link to the kernel's memory, which not every kernel offers.
+    // Ignore `/dev/core`: it links to `/proc/kcore`, which not every kernel has.
     let devices: Vec<&str> = devices
         .split_whitespace()
         .filter(|name| *name != "core")

@@ -1,5 +1,5 @@
-//! Ways out of containers that others have had: images and containers that lie about `/proc`, `/sys`, `/dev` and their own
-//! files. Each ends inside, or is refused.
+//! Container escapes known from other runtimes: images and containers that tamper with `/proc`, `/sys`,
+//! `/dev` or their own files. Each attempt must be contained or rejected.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -13,7 +13,7 @@ fn sh(bench: &TestBench, flags: &[&str], script: &str) -> String {
         .ok(&[&["run", "--rm"], flags, &["app", "sh", "-c", script]].concat())
 }
 
-/// An image made of `app` by a script.
+/// Creates an image by running a script in the `app` image and committing the result.
 fn commit_image(bench: &TestBench, name: &str, script: &str) {
     let docker = &bench.docker;
     docker.ok(&["run", "--name", "builder", "app", "sh", "-c", script]);
@@ -27,7 +27,7 @@ fn symlinked_mount_points_in_image_cannot_escape() {
     let outside = bench.scratch.join("outside");
     fs::create_dir(&outside).unwrap();
     let target = outside.to_string_lossy();
-    // As files of an archive: a container cannot replace what is mounted.
+    // Put the symlinks in a tar archive, because a container cannot replace its own mount points.
     let tar = bench.scratch.join("links.tar");
     let rootfs = bench.scratch.join("links");
     fs::create_dir_all(rootfs.join("bin")).unwrap();
@@ -58,7 +58,8 @@ fn symlinked_mount_points_in_image_cannot_escape() {
         &["run", "--rm", "-t"],
         &["run", "--rm", "--device", "/dev/zero:/there/zero"],
     ] {
-        // Refused or done inside: both are well, only the host must not see anything of it.
+        // The run may fail or resolve the link inside the container. Either is fine as long as the host
+        // directory is untouched.
         bench
             .docker
             .run(&[flags, &["links", "/bin/sh", "-c", "true"]].concat());
@@ -102,7 +103,7 @@ fn working_directory_cannot_resolve_to_the_host() {
 
 #[test]
 fn runtime_binary_cannot_be_overwritten() {
-    if skip_on_reference("the program of Berth's own runtime") {
+    if skip_on_reference("Berth's runtime binary") {
         return;
     }
     let bench = TestBench::new();
@@ -125,7 +126,7 @@ fn runtime_binary_cannot_be_overwritten() {
         bench.docker.run(&["exec", "waits", "true"]);
     }
     bench.docker.ok(&["rm", "-f", "waits"]);
-    // The init program is in the container, but nobody can write to it there.
+    // The init binary is visible in the container but read-only.
     assert_eq!(
         sh(
             &bench,
@@ -147,7 +148,7 @@ fn runtime_binary_cannot_be_overwritten() {
 fn sensitive_kernel_interfaces_are_masked_or_read_only() {
     let bench = TestBench::new();
     for (script, expected) in [
-        // Settings of the host, and what is only for it.
+        // Host-wide settings are read-only and host-only information is masked.
         (
             "(echo x > /proc/sys/kernel/core_pattern) 2>/dev/null || echo refused",
             "refused",
@@ -164,7 +165,7 @@ fn sensitive_kernel_interfaces_are_masked_or_read_only() {
             "ls /sys/firmware /sys/devices/virtual/powercap 2>/dev/null | grep -v : | grep . ; true",
             "",
         ),
-        // The release agent of control groups, and writing to them at all.
+        // The cgroup `release_agent` escape, and cgroup writes in general.
         (
             "(mkdir /sys/fs/cgroup/new) 2>/dev/null || echo refused",
             "refused",
@@ -173,7 +174,7 @@ fn sensitive_kernel_interfaces_are_masked_or_read_only() {
             "(mount -t cgroup -o memory none /tmp) 2>/dev/null || echo refused",
             "refused",
         ),
-        // Nothing that is open comes from the host.
+        // No file descriptor leaks from the host.
         (
             "ls -l /proc/self/fd 2>/dev/null | grep -- '->' | grep -v -e pipe: -e /dev/null -e '> /proc/'; true",
             "",
@@ -182,19 +183,19 @@ fn sensitive_kernel_interfaces_are_masked_or_read_only() {
         if script.contains("cgroup/new")
             && bench
                 .engine
-                .differs("the directory above dockerd's control groups can be written")
+                .differs("the parent directory of dockerd's cgroups is writable")
         {
             continue;
         }
         assert_eq!(sh(&bench, &[], script), expected, "{script}");
     }
-    // The runtime leaves nothing in the environment.
+    // The runtime leaks no environment variables into the container.
     let environment = sh(&bench, &[], "env");
     assert!(
         !environment.contains("BERTH") && !environment.contains("LISTEN_"),
         "{environment}"
     );
-    // Sockets of the host's abstract names belong to its network.
+    // The host's abstract Unix sockets are scoped to its network namespace, so the container sees none.
     assert_eq!(sh(&bench, &[], "grep -c @ /proc/net/unix; true"), "0");
     bench.finish();
 }
@@ -225,12 +226,12 @@ fn container_files_are_inaccessible_to_host_users() {
         .ok(&["volume", "inspect", "--format", "{{.Mountpoint}}", "data"]);
     let tool = Path::new(&path).join("tool");
     assert_eq!(fs::metadata(&tool).unwrap().mode() & 0o7777, 0o4755);
-    // Somewhere above it nobody but root may pass.
+    // At least one ancestor directory must be traversable only by root.
     let restricted = tool
         .ancestors()
         .skip(1)
         .any(|ancestor| fs::metadata(ancestor).unwrap().mode() & 0o001 == 0);
-    assert!(restricted, "{path} can be reached by everybody");
+    assert!(restricted, "{path} is world-accessible");
     bench.docker.ok(&["rm", "-f", "suid"]);
     bench.docker.ok(&["volume", "rm", "data"]);
     bench.finish();

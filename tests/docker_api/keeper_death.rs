@@ -1,4 +1,4 @@
-//! `kill -9` of the keeper: every kind of container ends, whoever waits for one is told, and nothing is left.
+//! `kill -9` of the keeper: every kind of container exits, waiting clients are notified, and nothing leaks.
 
 use std::time::Duration;
 
@@ -9,7 +9,8 @@ use crate::kills::{Api, TIMEOUT, keeper_pid};
 use crate::stress::{HostResources, wait_for_baseline};
 use crate::{TestBench, skip_on_reference};
 
-/// Starts one of each kind: plain, frozen, with a terminal, one that goes with its end, one that takes no signals.
+/// Starts one container of each kind (plain, paused, TTY, `--rm`, ignoring signals, multi-process) and
+/// returns their PIDs.
 fn start_all(bench: &TestBench) -> Vec<u32> {
     for (name, flags, command) in [
         (
@@ -39,17 +40,17 @@ fn start_all(bench: &TestBench) -> Vec<u32> {
     pids.lines().map(|pid| pid.parse().unwrap()).collect()
 }
 
-/// All have ended with nobody to say how, and can be removed.
+/// Asserts that all containers exited with code 255 (status unknown) and can be removed.
 fn assert_all_exited(bench: &TestBench, processes: &[u32]) {
     let docker = &bench.docker;
     for pid in processes {
-        until("the end of a process", TIMEOUT, || {
+        until("a process to exit", TIMEOUT, || {
             let state = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
             (state.is_empty() || state.contains("State:\tZ")).then_some(())
         });
     }
     let format = "{{.Names}} {{.Status}}";
-    let rows = until("the end of all", TIMEOUT, || {
+    let rows = until("all containers to exit", TIMEOUT, || {
         let rows = docker.ok(&["ps", "-a", "--format", format]);
         let exited = |row: &str| row.contains(" Exited (255) ");
         (rows.lines().count() == 5 && rows.lines().all(exited)).then_some(rows)
@@ -71,7 +72,7 @@ fn assert_all_exited(bench: &TestBench, processes: &[u32]) {
     docker.ok(&[&["rm", "-f"], &names[..]].concat());
 }
 
-/// A client command, and its exit code when it has ended.
+/// Spawns a Docker CLI command in the background.
 fn spawn_client(bench: &TestBench, name: &str, arguments: &[&str]) -> Process {
     Process::start(&mut bench.docker.command(arguments), &bench.scratch.join(name))
 }
@@ -118,17 +119,17 @@ fn killing_keeper_stops_all_containers_without_leaks() {
             .each_mut()
             .map(|client| client.wait(Duration::from_secs(20)).code());
         if !engine_dies {
-            assert_eq!(codes[0], Some(255), "attach ends with the container's code");
+            assert_eq!(codes[0], Some(255), "attach exits with the container's exit code");
             assert_eq!((codes[1], clients[1].output().trim()), (Some(0), "255"));
-            assert_eq!(codes[2], Some(0), "a log ends");
-            assert_ne!(codes[3], Some(0), "a command that was lost has not succeeded");
+            assert_eq!(codes[2], Some(0), "logs -f exits cleanly");
+            assert_ne!(codes[3], Some(0), "an interrupted exec must not report success");
         }
         wait_for_baseline(&before, || host(&bench));
     }
     bench.finish();
 }
 
-/// As after a power cut: no engine and no keeper is there to say how it went.
+/// Simulates a power failure: neither the engine nor the keeper survives to report the container's state.
 #[test]
 fn acknowledged_start_survives_engine_and_keeper_crash() {
     if skip_on_reference("a killed keeper") {
@@ -163,7 +164,7 @@ fn acknowledged_start_survives_engine_and_keeper_crash() {
                 name,
             ])
         };
-        until("the one that always runs", TIMEOUT, || {
+        until("the restart=always container to run", TIMEOUT, || {
             (state(&names[0]) == "running 0").then_some(())
         });
         assert_eq!(state(&names[1]), "exited 255");

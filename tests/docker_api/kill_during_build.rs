@@ -1,4 +1,4 @@
-//! `kill -9` of the engine at every step of a build: the next build succeeds, and what is kept of both is right.
+//! `kill -9` of the engine at every build step: the next build succeeds and the build cache stays correct.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -7,7 +7,7 @@ use berth_harness::{Process, rounds, until};
 
 use crate::{TestBench, skip_on_reference};
 
-/// Longest a build may take.
+/// Timeout for a build.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 const DOCKERFILE: &str = "FROM app AS first\nCOPY files /files\nRUN mkdir /d && seq 1 20000 > /d/numbers\n\
@@ -15,7 +15,7 @@ const DOCKERFILE: &str = "FROM app AS first\nCOPY files /files\nRUN mkdir /d && 
                           ADD more.tar /more\nWORKDIR /work\nFROM app\nCOPY --from=first /d /d\n\
                           RUN rm -r /www && tail -n 1 /d/numbers > /last\nENV DONE=yes\nRUN echo $DONE > /done\n";
 
-/// Steps of it.
+/// Number of steps in `DOCKERFILE`.
 const STEPS: usize = 11;
 
 #[test]
@@ -30,9 +30,9 @@ fn build_recovers_from_engine_kill_at_every_step() {
     fs::copy(bench.scratch.join("rootfs.tar"), dir.join("more.tar")).unwrap();
     let path = dir.to_string_lossy().into_owned();
     for round in 0..rounds(4, 5 * STEPS) {
-        // Another file, so that every step is done again.
+        // Change a file in the context to invalidate the build cache.
         fs::write(dir.join("files/round"), round.to_string()).unwrap();
-        // All steps have their turn, spread over the short run too.
+        // Rotate through the steps, with a larger stride in the short run.
         let step = 1 + (round * rounds(3, 1) + 1) % STEPS;
         let log = bench.scratch.join(&format!("build-{round}.log"));
         let mut build = bench.docker.command(&["build", "-t", "killed", &path]);
@@ -41,9 +41,9 @@ fn build_recovers_from_engine_kill_at_every_step() {
         until("a step to begin", TIMEOUT, || {
             build.output().contains(&mark).then_some(())
         });
-        // Not always at its beginning.
+        // Vary how far into the step the kill lands.
         let kill_time = Instant::now() + Duration::from_millis(7 * (round as u64 % 5));
-        until("a moment in it", TIMEOUT, || {
+        until("the kill time", TIMEOUT, || {
             (Instant::now() >= kill_time).then_some(())
         });
         bench.engine.kill();
@@ -60,7 +60,7 @@ fn build_recovers_from_engine_kill_at_every_step() {
         let again = bench.docker.ok(&["build", "-t", "again", &path]);
         assert!(
             !again.contains("Running in"),
-            "killed in step {step}, and not kept: {again}"
+            "killed in step {step}, and not cached: {again}"
         );
         let id = |name| {
             bench

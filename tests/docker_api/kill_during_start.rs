@@ -1,8 +1,6 @@
-//! `kill -9` of the engine at every step of a start: the container runs or does not, whole, and nothing is left.
-#![allow(
-    clippy::print_stdout,
-    reason = "which steps a run reached is worth a line in its log"
-)]
+//! `kill -9` of the engine at every step of a container start: the start completes or is rolled back, and
+//! nothing leaks.
+#![allow(clippy::print_stdout, reason = "the steps reached belong in the test log")]
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,39 +16,39 @@ use crate::kills::{Api, TIMEOUT, keeper_pid, wait_for_cgroup_removal};
 use crate::stress::{HostResources, wait_for_baseline};
 use crate::{TestBench, skip_on_reference};
 
-/// Kills at each step of a start, and with `BERTH_TEST_FULL`: more than 200 altogether then.
+/// Kills per start step, by default and with `BERTH_TEST_FULL` (over 200 kills in total).
 const ROUNDS: usize = 1;
 const FULL_RUN_ROUNDS: usize = 19;
 
-/// Further tries for a step that was over each time before the kill came: one may take less time than a look does.
+/// Extra attempts for a step that no kill has hit yet; a step can be shorter than one poll.
 const MAX_EXTRA_ROUNDS: usize = 150;
 
-/// A kill comes so much later than the look at most, in nanoseconds: less than the next step takes.
+/// Maximum delay between observing a step and the kill, in nanoseconds. Shorter than the next step.
 const MAX_KILL_DELAY_NANOS: u64 = 200_000;
 
-/// How far a start has got, by what the host shows of it.
+/// Progress of a container start, as observed from the host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum StartStep {
-    /// It was asked for.
+    /// The start request has been sent.
     Requested,
-    /// Overlay has used its work directory.
+    /// overlayfs has initialized its work directory.
     RootMounted,
-    /// The records have the plan.
+    /// The container's launch plan has been written to the journal.
     PlanRecorded,
-    /// The files that name things are written.
+    /// Name resolution files such as `/etc/hosts` have been written.
     FilesWritten,
     CgroupCreated,
-    /// The bridge has its interface; its ports are published next.
+    /// The container's veth is attached to the bridge; ports are published next.
     NetworkCreated,
-    /// The keeper has its process.
+    /// The keeper has spawned the container process.
     ProcessSpawned,
-    /// Its root is the container's.
+    /// The process has switched to the container's root filesystem.
     RootEntered,
-    /// It has lost its rights and has a filter of system calls.
+    /// The process has dropped its capabilities and loaded the seccomp filter.
     SeccompLoaded,
-    /// It is the command.
+    /// The process has exec'd the container's command.
     CommandRunning,
-    /// The client has the answer.
+    /// The client has received the response.
     Acknowledged,
 }
 
@@ -70,7 +68,7 @@ impl StartStep {
     ];
 }
 
-/// The places where the steps of a start show, and what was there before.
+/// The host paths that reveal a start's progress, and their state before the start.
 struct StartObserver {
     directory: PathBuf,
     journal: PathBuf,
@@ -80,13 +78,13 @@ struct StartObserver {
     interfaces: usize,
     children: PathBuf,
     initial_children: String,
-    /// The new process, once it is there.
+    /// The `/proc` directory of the new process, once it exists.
     process: Option<PathBuf>,
     root: u64,
     reached: usize,
 }
 
-/// When the records were written last.
+/// Returns the journal's latest modification time.
 fn last_modified(journal: &Path) -> SystemTime {
     let times = ["a", "b"].map(|name| fs::metadata(journal.join(name)).unwrap().modified().unwrap());
     times[0].max(times[1])
@@ -115,7 +113,7 @@ impl StartObserver {
             cgroups,
             interfaces: count_entries(&bridge),
             bridge,
-            initial_children: fs::read_to_string(&children).expect("the kernel tells a process's children"),
+            initial_children: fs::read_to_string(&children).expect("procfs lists a process's children"),
             children,
             process: None,
             root: fs::metadata("/").unwrap().dev(),
@@ -123,7 +121,7 @@ impl StartObserver {
         }
     }
 
-    /// Whether this step is done, when all before are.
+    /// Whether `step` has completed, assuming that all earlier steps have.
     fn is_done(&mut self, step: StartStep, acknowledged: bool) -> bool {
         match step {
             StartStep::Requested => true,
@@ -159,7 +157,7 @@ impl StartObserver {
             .join(name)
     }
 
-    /// Goes on to the last step that is done.
+    /// Advances to the latest completed step and returns it.
     fn poll(&mut self, acknowledged: &AtomicBool) -> StartStep {
         let acknowledged = acknowledged.load(Ordering::Acquire);
         while let Some(next) = StartStep::ALL.get(self.reached + 1)
@@ -174,7 +172,7 @@ impl StartObserver {
     }
 }
 
-/// Starts a container, kills the engine `later` after this step, and says how far the start had got.
+/// Starts a container, kills the engine `delay` after `step`, and returns the step that the start reached.
 fn kill_at(
     bench: &mut TestBench,
     api: &Api,
@@ -203,7 +201,7 @@ fn kill_at(
         }
         let deadline = Instant::now() + TIMEOUT;
         while observer.poll(&acknowledged) < step {
-            assert!(Instant::now() < deadline, "{name} has not come to {step:?}");
+            assert!(Instant::now() < deadline, "{name} did not reach {step:?}");
         }
         let due = Instant::now() + delay;
         while Instant::now() < due {
@@ -223,7 +221,7 @@ fn kill_at(
     reached
 }
 
-/// The container runs, or it can be started as if nothing had been.
+/// Asserts that the container is either running or can be started cleanly.
 fn check_recovered_state(bench: &TestBench, api: &Api, name: &str, id: &str, reached: StartStep) {
     let state = || {
         api.expect_status("GET", &format!("/containers/{id}/json"), "", 200)
@@ -259,12 +257,12 @@ fn start_is_atomic_when_engine_is_killed_at_any_step() {
         .docker
         .ok(&["run", "-d", "--name", "beside", "app", "sleep", "2000"]);
     let keeper = keeper_pid(&bench, "beside");
-    // The same start once without a kill: all that is made once is made.
+    // Warm up with one uninterrupted start, so that lazily created resources are part of the baseline.
     bench
         .docker
         .ok(&["run", "--rm", "-p", "127.0.0.1::80", "app", "true"]);
     let host = |bench: &TestBench| HostResources::capture(bench).without_descriptors();
-    let before = until("the first start to be gone", TIMEOUT, || {
+    let before = until("the warm-up container to be removed", TIMEOUT, || {
         let before = host(&bench);
         (before.bridge_ports.len() == 1).then_some(before)
     });
@@ -277,13 +275,13 @@ fn start_is_atomic_when_engine_is_killed_at_any_step() {
             if attempt >= rounds && reached.contains_key(&step) {
                 break;
             }
-            // At once, and some time later.
+            // Alternate between an immediate kill and a random delay.
             let delay = if attempt % 2 == 0 {
                 0
             } else {
                 fastrand::u64(..MAX_KILL_DELAY_NANOS)
             };
-            // What is over before it is seen may still be met some time after the step before it.
+            // A step too short to observe may still be hit by a delayed kill aimed at the previous step.
             let target_previous = attempt >= rounds && attempt % 2 == 1;
             let target = StartStep::ALL[index.saturating_sub(usize::from(target_previous))];
             let at = kill_at(
@@ -302,7 +300,7 @@ fn start_is_atomic_when_engine_is_killed_at_any_step() {
     for step in StartStep::ALL {
         assert!(
             reached.contains_key(&step),
-            "no kill fell after {step:?}: {reached:?}"
+            "no kill landed after {step:?}: {reached:?}"
         );
     }
     wait_for_baseline(&before, || host(&bench));

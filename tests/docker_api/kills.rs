@@ -1,8 +1,6 @@
-//! `kill -9` of the engine and of its keeper: what was acknowledged is there, what was not is whole or gone.
-#![allow(
-    clippy::print_stdout,
-    reason = "what a run went through is worth a line in its log"
-)]
+//! `kill -9` of the engine and the keeper: acknowledged operations persist, and unacknowledged ones are
+//! applied fully or not at all.
+#![allow(clippy::print_stdout, reason = "diagnostics belong in the test log")]
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -14,19 +12,19 @@ use serde_json::Value;
 
 use crate::{TestBench, skip_on_reference};
 
-/// How often the engine is killed when `BERTH_KILL_ROUNDS` does not say it, and with `BERTH_TEST_FULL`.
+/// Number of engine kills, by default and with `BERTH_TEST_FULL`. `BERTH_KILL_ROUNDS` overrides both.
 const ROUNDS: u64 = 5;
 const FULL_RUN_ROUNDS: u64 = 200;
 
-/// Longest wait for a state.
+/// Timeout for reaching an expected state.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 const JSON: [(&str, &str); 1] = [("Content-Type", "application/json")];
 
-/// Lines of a container that ends by itself, and the pause between two of them.
+/// Script that prints ten lines 20 ms apart and exits. The caller appends the exit code.
 const SHORT_LIVED_SCRIPT: &str = "for i in 1 2 3 4 5 6 7 8 9 10; do echo line $i; sleep 0.02; done; exit ";
 
-/// What a client had been told when the engine died.
+/// The last lifecycle operation acknowledged to the client before the engine died.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum LifecycleStep {
     Nothing,
@@ -37,7 +35,7 @@ enum LifecycleStep {
     Removed,
 }
 
-/// The API of one engine, asked until it dies.
+/// Raw API client for an engine that may be killed at any time.
 #[derive(Debug, Clone)]
 pub(crate) struct Api {
     socket: PathBuf,
@@ -54,7 +52,7 @@ impl Api {
         request_unix(&self.socket, method, target, &JSON, body.as_bytes())
     }
 
-    /// The answer, which must have this status.
+    /// Sends a request and asserts the response status.
     pub(crate) fn expect_status(&self, method: &str, target: &str, body: &str, status: u16) -> Response {
         let response = self
             .request(method, target, body)
@@ -63,14 +61,14 @@ impl Api {
         response
     }
 
-    /// None when the engine has gone away. It refuses nothing that is asked here.
+    /// Returns `None` if the engine died. Any response must have the given status.
     fn try_request(&self, method: &str, target: &str, body: &str, status: u16) -> Option<Response> {
         let response = self.request(method, target, body).ok()?;
         assert_eq!(response.status, status, "{method} {target}: {}", response.text());
         Some(response)
     }
 
-    /// A container's document; none when there is no such container.
+    /// Inspects a container. Returns `None` if it does not exist.
     fn inspect(&self, name: &str) -> Option<Value> {
         let response = self
             .request("GET", &format!("/containers/{name}/json"), "")
@@ -82,7 +80,7 @@ impl Api {
         }
     }
 
-    /// Runs a command in a container; none when the engine has gone away.
+    /// Runs a command in a container. Returns `None` if the engine died.
     fn exec(&self, name: &str) -> Option<()> {
         let config = r#"{"Cmd":["true"],"AttachStdout":true}"#;
         let created = self.try_request("POST", &format!("/containers/{name}/exec"), config, 201)?;
@@ -110,7 +108,7 @@ impl LifecycleStep {
         Self::Removed,
     ];
 
-    /// Has it done; none when the engine has gone away.
+    /// Performs the operation. Returns `None` if the engine died.
     fn perform(self, api: &Api, name: &str) -> Option<()> {
         let container = format!("/containers/{name}");
         match self {
@@ -133,7 +131,8 @@ impl LifecycleStep {
     }
 }
 
-/// The whole life of a container, until the engine goes away: what was acknowledged last. Tells of each step before it.
+/// Takes a container through its lifecycle until the engine dies, calling `on_step` before each step. Returns
+/// the last acknowledged step.
 fn run_lifecycle(api: &Api, name: &str, on_step: impl Fn(LifecycleStep)) -> LifecycleStep {
     let mut reached = LifecycleStep::Nothing;
     for step in LifecycleStep::ALL {
@@ -146,20 +145,20 @@ fn run_lifecycle(api: &Api, name: &str, on_step: impl Fn(LifecycleStep)) -> Life
     reached
 }
 
-/// How long each step takes when nobody is killed, in the order of [`LifecycleStep::ALL`].
+/// Measures each step's duration without a kill, in the order of [`LifecycleStep::ALL`].
 fn measure_step_durations(api: &Api) -> Vec<Duration> {
     let time = |step: LifecycleStep| {
         let started = Instant::now();
-        step.perform(api, "rehearsal").expect("nobody was killed");
+        step.perform(api, "rehearsal").expect("the engine is running");
         started.elapsed()
     };
     LifecycleStep::ALL.map(time).to_vec()
 }
 
-/// What became of a container, after the engine is back.
+/// Checks the container's state after the engine has restarted.
 fn check_recovered_state(bench: &TestBench, api: &Api, name: &str, reached: LifecycleStep) {
-    // A removal that was under way goes on by itself.
-    let found = until("an end of the removal", TIMEOUT, || {
+    // An interrupted removal resumes automatically.
+    let found = until("the removal to finish", TIMEOUT, || {
         let found = api.inspect(name);
         let removing = found
             .as_ref()
@@ -212,9 +211,9 @@ fn check_recovered_state(bench: &TestBench, api: &Api, name: &str, reached: Life
     api.expect_status("DELETE", &format!("/containers/{name}?force=1"), "", 204);
 }
 
-/// What does not run has no cgroup, or not much longer: who ended a moment ago is still being cleaned up.
+/// Waits until a stopped container has no cgroup; cleanup may still be in progress right after it exits.
 pub(crate) fn wait_for_cgroup_removal(bench: &TestBench, id: &str) {
-    until("an ended container to have no cgroup", TIMEOUT, || {
+    until("an exited container to have no cgroup", TIMEOUT, || {
         let left = bench.engine.leftovers().0;
         let held = left
             .iter()
@@ -223,7 +222,7 @@ pub(crate) fn wait_for_cgroup_removal(bench: &TestBench, id: &str) {
     });
 }
 
-/// The keeper of an engine: the process that the containers are children of.
+/// Returns the PID of the keeper, the parent process of the containers.
 pub(crate) fn keeper_pid(bench: &TestBench, container: &str) -> Pid {
     let pid = bench.docker.inspect(container, "/State/Pid");
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
@@ -246,18 +245,18 @@ fn list_dir(dir: &Path) -> Vec<String> {
         .collect()
 }
 
-/// Numbers from 1 on, each once.
+/// Asserts that the log counts up from 1 with no gaps or duplicates.
 fn assert_log_complete(log: &str, name: &str) {
     for (index, line) in log.lines().enumerate() {
         assert_eq!(
             line,
             (index + 1).to_string(),
-            "a line of {name} is lost or there twice"
+            "a line of {name} is lost or duplicated"
         );
     }
 }
 
-/// The container that counted through all kills has its whole log and its own exit code.
+/// Asserts that the `counter` container, which ran through all kills, kept its full log and its exit code.
 fn assert_counter_survived(bench: &TestBench) {
     bench.docker.ok(&["stop", "counter"]);
     let state = bench.docker.ok(&[
@@ -287,7 +286,7 @@ fn lifecycle_operations_are_atomic_across_engine_kills() {
     fastrand::seed(berth_harness::seed(1));
     let mut kills_by_step = std::collections::BTreeMap::new();
     for round in 0..rounds() {
-        // Each step in its turn, at some moment of it or a little later.
+        // Target each step in turn, at a random time during it or shortly after.
         let index = usize::try_from(round).unwrap() % LifecycleStep::ALL.len();
         let span = u64::try_from(times[index].as_micros()).unwrap() * 12 / 10;
         let pause = Duration::from_micros(fastrand::u64(..span));
@@ -307,7 +306,9 @@ fn lifecycle_operations_are_atomic_across_engine_kills() {
             let (step_tx, step_rx) = std::sync::mpsc::channel();
             let (api, long) = (&api, &long);
             let client = scope.spawn(move || {
-                run_lifecycle(api, long, |step| step_tx.send(step).expect("somebody listens"))
+                run_lifecycle(api, long, |step| {
+                    step_tx.send(step).expect("the receiver is alive")
+                })
             });
             while step_rx.recv_timeout(TIMEOUT).expect("the step begins") != LifecycleStep::ALL[index] {}
             let due = Instant::now() + pause;
@@ -326,14 +327,18 @@ fn lifecycle_operations_are_atomic_across_engine_kills() {
         assert!(log.ends_with("line 10"), "{short}: {log}");
         bench.docker.ok(&["rm", &short]);
     }
-    println!("kills after the answer to: {kills_by_step:?}");
+    println!("kills by last acknowledged step: {kills_by_step:?}");
     assert_counter_survived(&bench);
-    // Nobody waits for files to go.
-    until("the directories of removed containers to go", TIMEOUT, || {
-        list_dir(&bench.data_dir().join("containers"))
-            .is_empty()
-            .then_some(())
-    });
+    // Container directories are deleted asynchronously.
+    until(
+        "the directories of removed containers to be deleted",
+        TIMEOUT,
+        || {
+            list_dir(&bench.data_dir().join("containers"))
+                .is_empty()
+                .then_some(())
+        },
+    );
     bench.finish();
 }
 
@@ -344,7 +349,7 @@ fn failing_start_is_rolled_back_after_engine_kill() {
     }
     let mut bench = TestBench::new();
     let api = Api::new(&bench);
-    // A command that is not there: the start fails in its last step, when the engine may be gone.
+    // With a missing executable the start fails in its last step, when the engine may already be dead.
     for round in (0..10_u64).step_by(berth_harness::rounds(3, 1)) {
         let name = format!("none{round}");
         let config = r#"{"Image":"app","Cmd":["not-there"]}"#;
@@ -361,7 +366,7 @@ fn failing_start_is_rolled_back_after_engine_kill() {
         bench.engine.restart();
         let state = api.inspect(&name).unwrap()["State"].clone();
         assert_eq!(state["Running"], false, "{name}: {state}");
-        // A right one can take its place at once.
+        // The failed container can be removed immediately, which frees its name.
         bench.docker.ok(&["rm", &name]);
     }
     bench.finish();
@@ -392,26 +397,30 @@ fn engine_survives_keeper_kill_and_applies_restart_policies() {
     let pid = docker.inspect("plain", "/State/Pid");
     let first = keeper_pid(&bench, "plain");
     kill(first, Signal::SIGKILL).unwrap();
-    // Nobody saw how it ended.
+    // The real exit status is unknown, so it is reported as 255.
     assert_eq!(docker.ok(&["wait", "plain"]), "255");
-    until("the end of the container's process", TIMEOUT, || {
+    until("the container's process to exit", TIMEOUT, || {
         let state = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
         (state.is_empty() || state.contains("State:\tZ")).then_some(())
     });
-    until("the start of the other by its policy", TIMEOUT, || {
-        let state = docker.ok(&[
-            "inspect",
-            "--format",
-            "{{.State.Status}} {{.RestartCount}}",
-            "again",
-        ]);
-        (state == "running 1").then_some(())
-    });
+    until(
+        "the restart policy to restart the other container",
+        TIMEOUT,
+        || {
+            let state = docker.ok(&[
+                "inspect",
+                "--format",
+                "{{.State.Status}} {{.RestartCount}}",
+                "again",
+            ]);
+            (state == "running 1").then_some(())
+        },
+    );
     assert_eq!(docker.ok(&["run", "--rm", "app", "echo", "on"]), "on");
     docker.ok(&["start", "plain"]);
     let second = keeper_pid(&bench, "plain");
     assert_ne!(second, first);
-    // Both at once: the next engine finds neither keeper nor news.
+    // Kill both the engine and the keeper: the next engine finds no keeper and no exit events.
     bench.engine.kill();
     kill(second, Signal::SIGKILL).unwrap();
     bench.engine.restart();
@@ -422,7 +431,7 @@ fn engine_survives_keeper_kill_and_applies_restart_policies() {
         "plain",
     ]);
     assert_eq!(state, "exited 255");
-    until("the start of the other with the engine", TIMEOUT, || {
+    until("the new engine to restart the other container", TIMEOUT, || {
         let state = docker.ok(&["inspect", "--format", "{{.State.Status}}", "again"]);
         (state == "running").then_some(())
     });

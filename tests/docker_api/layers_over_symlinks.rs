@@ -1,5 +1,5 @@
-//! Layers with files below a link of a lower one, such as `lib/x` where `/lib` leads to `usr/lib`, in an archive as docker wrote
-//! them before 1.10: a folder for each layer, and `repositories`.
+//! Layers with files under a path that is a symlink in a lower layer, such as `lib/x` where `/lib` points to
+//! `usr/lib`. Uses the pre-1.10 Docker archive format: one directory per layer, plus `repositories`.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -24,7 +24,7 @@ fn tar(args: &[&str], dir: &Path) {
     .ok();
 }
 
-/// Writes what was known of the image up to a layer; its archive is there already.
+/// Writes a layer's legacy `json` and `VERSION` files. Its `layer.tar` already exists.
 fn write_layer_metadata(dir: &Path, id: &str, parent: Option<&str>) {
     let mut metadata = json!({
         "id": id,
@@ -60,7 +60,7 @@ fn upper_layer_directory_replaces_lower_symlink() {
     fs::remove_file(files.join("link")).unwrap();
     fs::create_dir(files.join("link")).unwrap();
     fs::write(files.join("link/new"), "new\n").unwrap();
-    // Without the folder itself, as many archives are.
+    // Omit the entry for the parent directory, as many archives do.
     tar(&["-cf", &layer(&ids[2]), "link/new"], &files);
     for (number, id) in ids.iter().enumerate() {
         write_layer_metadata(&dir, id, number.checked_sub(1).map(|parent| ids[parent].as_str()));

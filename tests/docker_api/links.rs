@@ -1,4 +1,4 @@
-//! Links of the default network: names in the hosts file, variables, and what follows a restart.
+//! Legacy `--link` on the default network: `/etc/hosts` entries, environment variables, and updates after a restart.
 
 use std::time::Duration;
 
@@ -86,7 +86,7 @@ fn assert_link_variables(bench: &TestBench, address: &str) {
         .lines()
         .filter(|line| line.starts_with("MY_DB_"))
         .collect();
-    // Their order is nobody's business.
+    // The position of the user's variable among the link variables is unspecified.
     link_variables.sort_unstable_by_key(|line| !line.contains("SECRET2"));
     assert_eq!(
         link_variables,
@@ -111,7 +111,7 @@ fn assert_link_variables(bench: &TestBench, address: &str) {
 
 fn assert_link_follows_restart(bench: &TestBench, address: &str) {
     let docker = &bench.docker;
-    // A restart gives another address, and the hosts file follows.
+    // A restart assigns a new IP address, and `/etc/hosts` is updated.
     docker.ok(&["restart", "-t", "0", "db"]);
     let second = bench.address("db");
     if bench.engine.differs("dockerd may give the same address again") {
@@ -227,6 +227,10 @@ fn link_in_user_defined_network_is_a_private_alias() {
     until("the alias", TIMEOUT, || {
         fetch("web").contains("hello").then_some(())
     });
-    assert_eq!(fetch("other"), "", "the alias is the other's own");
+    assert_eq!(
+        fetch("other"),
+        "",
+        "the alias is private to the linking container"
+    );
     bench.finish();
 }

@@ -1,4 +1,4 @@
-//! Links to services that run on other hosts: the linked app knows one name and one port, wherever the service goes.
+//! Links to services on other hosts: the app keeps using the same name and port when the service moves.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::{TestBench, berth, skip_on_reference};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A store and an engine on each of three hosts.
+/// Three hosts, each with an engine, sharing one store.
 struct ThreeHostFixture {
     engines: Vec<TestBench>,
     store: Store,
@@ -47,7 +47,7 @@ impl ThreeHostFixture {
         }
     }
 
-    /// Runs the service on a host; it answers with this word.
+    /// Runs the service on a host. It responds with `reply`.
     fn serve(&self, host: usize, reply: &str) {
         let script = format!("echo {reply} >/www/who; exec httpd -f -p 6379 -h /www");
         let args = [
@@ -64,7 +64,7 @@ impl ThreeHostFixture {
         self.engines[host].docker.ok(&[&args[..], &[&script]].concat());
     }
 
-    /// Waits until the service is registered, or not.
+    /// Waits until the service is registered or deregistered, according to `registered`.
     fn wait_for_registration(&self, registered: bool) {
         let url = self.store.url();
         until("the service in the store", TIMEOUT, || {
@@ -86,14 +86,14 @@ impl ThreeHostFixture {
 impl Drop for ThreeHostFixture {
     fn drop(&mut self) {
         for (host, engine) in (0..).zip(self.engines.drain(..)) {
-            // An engine is removed where it runs. One that cannot be removed must not keep the others.
+            // Tear down each engine in its own network namespace. One failure must not prevent the other teardowns.
             let removed = catch_unwind(AssertUnwindSafe(|| self.lan.on_host(host, || drop(engine))));
             drop(removed);
         }
     }
 }
 
-/// What the app gets from `http://db:6379/who`.
+/// Fetches `http://db:6379/who` from inside the container.
 fn fetch_via_link(app: &TestBench, container: &str) -> CommandOutput {
     let args = [
         "exec", container, "busybox", "timeout", "20", "wget", "-q", "-O", "-",
@@ -108,7 +108,7 @@ fn a_linked_service_is_reached_wherever_it_runs() {
     }
     let mut fixture = ThreeHostFixture::new();
     let run = ["run", "-d", "--name", "web", "--link", "redis:db", "app"];
-    // It has the service's port itself, too.
+    // The app itself listens on the same port as the linked service.
     let run = [&run[..], &["httpd", "-f", "-p", "6379", "-h", "/tmp"]].concat();
     let missing = fixture.engines[0].docker.run(&run);
     missing.assert_fails("could not get container for redis: No such container: redis");
@@ -119,7 +119,7 @@ fn a_linked_service_is_reached_wherever_it_runs() {
     });
     assert_eq!(fetch_via_link(&fixture.engines[0], "web").ok(), "second");
     assert_link_hosts_and_env(&fixture.engines[0]);
-    // It moves, and whoever asks meanwhile waits.
+    // Move the service. A request made in the meantime waits until it is back.
     fixture.engines[1].docker.ok(&["rm", "-f", "redis"]);
     fixture.wait_for_registration(false);
     std::thread::scope(|scope| {
@@ -136,7 +136,7 @@ fn a_linked_service_is_reached_wherever_it_runs() {
         "after a restart of the engine"
     );
     check_user_defined_network(&fixture);
-    // A container of this host goes before the service.
+    // A local container takes precedence over a registered service of the same name.
     fixture.serve(0, "here");
     let app = &fixture.engines[0];
     app.docker.ok(&[

@@ -1,4 +1,4 @@
-//! Logs that go elsewhere as well, and what they say of their containers.
+//! Log drivers that also forward logs, such as syslog, and the container tags they add.
 
 use std::io::{BufRead as _, BufReader};
 use std::os::unix::net::UnixDatagram;
@@ -9,10 +9,10 @@ use berth_harness::until;
 
 use crate::TestBench;
 
-/// Longest wait for a line.
+/// Timeout for receiving a log line.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The host's syslog, as far as a container sees it.
+/// Binds a fake syslog socket and returns it with the matching `--log-opt` value.
 fn listen(bench: &TestBench) -> (UnixDatagram, String) {
     let path = bench.scratch.join("log");
     let _ = std::fs::remove_file(&path);
@@ -62,9 +62,9 @@ fn syslog_receives_every_line_across_an_outage() {
     );
     assert!(
         bench.docker.ok(&["logs", "web"]).contains("out"),
-        "it is kept here too"
+        "the log is also kept locally"
     );
-    // Neither the end of whoever listens nor that of the engine loses a line.
+    // No line is lost when the syslog server or the engine restarts.
     drop(socket);
     bench
         .docker
@@ -96,7 +96,7 @@ fn syslog_receives_every_line_across_an_outage() {
 
 #[test]
 fn log_burst_reaches_syslog_across_engine_crash() {
-    /// More than wait in a socket that nobody reads.
+    /// More lines than fit in the buffer of an unread socket.
     const LINES: usize = 3000;
     let mut bench = TestBench::new();
     let (socket, address) = listen(&bench);
@@ -129,17 +129,18 @@ fn log_burst_reaches_syslog_across_engine_crash() {
     while received.last() != Some(&LINES) {
         received.insert(number());
     }
-    assert_eq!(received.len(), LINES, "each comes at least once");
+    assert_eq!(received.len(), LINES, "each line is delivered at least once");
     bench.docker.ok(&["rm", "-f", "web"]);
     bench.finish();
 }
 
-/// With one file only, a reader that follows misses nothing where that is replaced.
+/// With a single log file, `logs -f` misses no lines when the file is rotated.
 #[test]
 fn follow_survives_rotation_of_a_single_log_file() {
     let bench = TestBench::new();
     let docker = &bench.docker;
-    // It writes on when the reader has seen the last ten lines: one that falls behind by a whole file has lost it.
+    // The container waits for the reader after every ten lines, because a reader that falls a whole file
+    // behind loses that file.
     let ack_dir = bench.scratch.join("heard");
     std::fs::create_dir(&ack_dir).unwrap();
     let script = "until test -e /heard/0; do sleep 0.1; done; for n in $(seq 1 300); do echo $n; \

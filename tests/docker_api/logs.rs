@@ -1,4 +1,4 @@
-//! Logs with a bound, in several files, or none at all.
+//! Container logs: size limits, rotation, and the `none` driver.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
@@ -8,7 +8,7 @@ use berth_harness::until;
 
 use crate::{TestBench, with_each_client};
 
-/// Longest wait for a state.
+/// Timeout for reaching an expected state.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn wait(bench: &TestBench, name: &str) {
@@ -43,7 +43,7 @@ fn logs_rotate_at_the_size_limit() {
         wait(bench, "box");
         let sizes = log_file_sizes(bench, "box");
         assert_eq!(sizes.len(), 3, "{sizes:?}");
-        // A file is full with the record that goes over its bound.
+        // A file is rotated after the record that exceeds its size limit.
         assert!(sizes.iter().all(|size| *size < 20_200), "{sizes:?}");
         let kept = numbers(&docker.ok(&["logs", "box"]));
         assert!(kept.len() > 400 && kept.len() < 2000, "{}", kept.len());
@@ -76,7 +76,11 @@ fn logs_rotate_at_the_size_limit() {
             "1",
             "100",
         ];
-        assert_eq!(numbers(&docker.ok(&one)).len(), 100, "who is attached sees all");
+        assert_eq!(
+            numbers(&docker.ok(&one)).len(),
+            100,
+            "an attached client sees all output"
+        );
         let left = numbers(&docker.ok(&["logs", "alone"]));
         assert!(left.len() < 30 && left.last() == Some(&100), "{left:?}");
         docker.ok(&[
@@ -124,11 +128,11 @@ fn follow_continues_across_log_rotation() {
     let received = numbers(&String::from_utf8(output.stdout).unwrap());
     if !bench
         .engine
-        .differs("a follower of dockerd 20.10 gets lines twice when files change")
+        .differs("dockerd 20.10 duplicates followed lines on rotation")
     {
         assert_eq!(received, (1..=3000).collect::<Vec<u32>>());
     }
-    // A follower of dockerd may miss the end on a busy machine.
+    // With dockerd on a busy machine, `logs -f` may miss the container's exit.
     docker.ok(&["wait", "box"]);
     assert_eq!(log_file_sizes(&bench, "box").len(), 4);
     docker.ok(&["rm", "box"]);
@@ -137,7 +141,7 @@ fn follow_continues_across_log_rotation() {
 
 #[test]
 fn a_reader_that_pauses_gets_every_line() {
-    /// Much more than what is on its way to a client that reads nothing.
+    /// Far more lines than can be buffered for a client that is not reading.
     const LINES: usize = 40_000;
     let bench = TestBench::new();
     let docker = &bench.docker;
@@ -167,7 +171,7 @@ fn a_reader_that_pauses_gets_every_line() {
         .find(|(received, expected)| *received != expected);
     if !bench
         .engine
-        .differs("a follower of dockerd 20.10 may miss lines when files change")
+        .differs("dockerd 20.10 may drop followed lines on rotation")
     {
         assert_eq!((received.len(), gap), (LINES, None));
     }
@@ -234,7 +238,7 @@ fn log_drivers_and_options_are_validated() {
             .differs("dockerd has more log drivers, and compresses")
         {
             refused(&["--log-driver", "gelf"], "plugin \"gelf\" not found");
-            // dockerd finds out at the start.
+            // dockerd validates these options only when the container starts.
             refused(&["--log-opt", "max-size=x"], "max-size=x");
             refused(&["--log-opt", "max-file=0"], "max-file cannot be less than 1");
         }

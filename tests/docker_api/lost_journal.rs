@@ -1,4 +1,5 @@
-//! Somebody moves the engine's records away: what runs goes on and is known, and so is the rest.
+//! The engine's journal is moved away: running containers keep running, and both running and stopped ones are
+//! recovered.
 
 use crate::{TestBench, skip_on_reference};
 
@@ -30,7 +31,7 @@ fn containers_survive_loss_of_the_journal() {
     assert_eq!(state(), before.replace("ended exited 3", "ended exited 255"));
     let ping = docker.ok(&["exec", "web", "ping", "-c", "1", "-q", "db"]);
     assert!(ping.contains("1 packets received"), "{ping}");
-    // Containers of an older berth have no copies of their records: nobody ends them.
+    // Containers created by an older Berth have no backup `record` file. The engine must leave them running.
     bench.engine.kill();
     std::fs::remove_dir_all(data.join("journal")).unwrap();
     let ids = container_ids(&data);
@@ -47,7 +48,7 @@ fn containers_survive_loss_of_the_journal() {
     assert_eq!(docker.ok(&["ps", "-aq"]), "");
     let process_name = || std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
     assert_eq!(process_name(), "sleep\n");
-    // Nor does an engine that ends take them with it. The records come back, and all is as it was.
+    // Engine shutdown does not stop the unknown containers either. Restoring the journal restores the original state.
     bench.engine.stop();
     assert_eq!(process_name(), "sleep\n");
     std::fs::remove_dir_all(data.join("journal")).unwrap();
@@ -59,7 +60,7 @@ fn containers_survive_loss_of_the_journal() {
     bench.finish();
 }
 
-/// The containers that have directories.
+/// IDs of the containers that have a directory under the data directory.
 fn container_ids(data: &std::path::Path) -> Vec<std::ffi::OsString> {
     let entries = std::fs::read_dir(data.join("containers")).unwrap();
     entries.map(|entry| entry.unwrap().file_name()).collect()

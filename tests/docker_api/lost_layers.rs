@@ -1,5 +1,5 @@
-//! The files of an image's layer are deleted behind the engine's back: what needs them is refused and says why, all else
-//! goes on, and once they are back everything does.
+//! An image layer is deleted from disk behind the engine's back: operations that need it fail with a clear
+//! error, the rest keep working, and everything recovers once it is restored.
 
 use std::path::Path;
 use std::process::Command;
@@ -14,7 +14,7 @@ fn copy(from: &Path, to: &Path) {
     run(command.arg("-a").arg(from).arg(to), TIMEOUT).ok();
 }
 
-/// What needs the files of a container's image says which ones are missing.
+/// Asserts that every operation that needs the image's files fails and names the missing layer.
 fn missing_layer_failure(bench: &TestBench, layer: &str) {
     let out = bench.scratch.join("out");
     let out = out.to_string_lossy();
@@ -81,7 +81,8 @@ fn container_with_missing_layer_cannot_start_but_can_be_removed() {
     std::fs::remove_dir_all(&layer).unwrap();
     missing_layer_failure(&bench, &digest);
     docker.ok(&["rm", "unwanted"]);
-    // What runs has lost its files and is still its engine's, whatever becomes of attempts to use them.
+    // Running containers have lost their files. These commands may fail, but the engine must keep managing
+    // the containers.
     docker.run(&["exec", "stays", "true"]);
     docker.run(&[
         "export",
@@ -107,21 +108,21 @@ fn container_with_missing_layer_cannot_start_but_can_be_removed() {
     docker.ok(&["stop", "-t", "0", "stays"]);
     assert_eq!(state(), "exited 137");
     docker.ok(&["rm", "stays"]);
-    // Put back, they are as good as before.
+    // Restoring the layer directory makes the containers usable again.
     copy(&backup, &layer);
     docker.ok(&["start", "-a", "ended"]);
     assert_eq!(docker.ok(&["logs", "ended"]), "written\nwritten");
     docker.ok(&["start", "-a", "made"]);
     docker.ok(&["rm", "made", "ended"]);
     docker.ok(&["rmi", "app"]);
-    // The engine that began without it does not count it; the next one finds that nobody needs it.
+    // This engine started without the layer and does not track it; the next one garbage-collects it as unreferenced.
     bench.engine.kill();
     bench.engine.restart();
-    assert!(!layer.exists(), "a layer of no image is left");
+    assert!(!layer.exists(), "an unreferenced layer is left");
     bench.finish();
 }
 
-/// The registry has what the disk has lost.
+/// A layer lost from disk can be pulled again from the registry.
 #[test]
 fn a_pull_fetches_the_layers_that_are_missing() {
     if skip_on_reference("Berth's data directory") {
@@ -145,7 +146,7 @@ fn a_pull_fetches_the_layers_that_are_missing() {
         let refused = docker.run(&["start", "-a", "made"]);
         let again = refused.stderr.split("docker pull ").nth(1);
         let again = again.and_then(|rest| rest.split(' ').next());
-        // The message names the next step.
+        // The error message suggests the `docker pull` command to run.
         docker.ok(&["pull", again.unwrap_or_else(|| panic!("{}", refused.stderr))]);
         assert_eq!(docker.ok(&["start", "-a", "made"]), "there");
     }

@@ -1,6 +1,6 @@
 //! The Engine API driven by the stock docker clients: with `BERTH_TEST_FULL=1` every case runs once for each
 //! client version on this machine.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on says so by a panic")]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod archive;
 mod berth_cli;
@@ -95,7 +95,7 @@ use berth_harness::{Berth, DockerCli, Scratch, clients, import_app, is_full_run,
 
 use reference::{Daemon, skip_on_reference};
 
-/// An engine with the test image `app` in it, and a client to drive it with.
+/// Test fixture: an engine with the test image `app`, and a Docker client for it.
 #[derive(Debug)]
 struct TestBench {
     engine: Daemon,
@@ -108,7 +108,7 @@ fn berth() -> Berth {
 }
 
 impl TestBench {
-    /// Starts an engine with more flags; `pick` chooses among the clients.
+    /// Starts an engine with extra flags; `pick` selects the Docker client.
     fn start(extra: &[&str], pick: impl Fn(Vec<DockerCli>) -> DockerCli) -> Self {
         need_root();
         let scratch = Scratch::new();
@@ -116,7 +116,7 @@ impl TestBench {
         Self::with_engine(scratch, engine, pick)
     }
 
-    /// The same with an engine that has been started already.
+    /// Like `start`, but for an engine that is already running.
     fn with_engine(scratch: Scratch, engine: Daemon, pick: impl Fn(Vec<DockerCli>) -> DockerCli) -> Self {
         let docker = pick(clients(&engine.socket(), &scratch.join("docker-config")));
         import_app(scratch.path(), &engine.socket());
@@ -127,7 +127,7 @@ impl TestBench {
         }
     }
 
-    /// One with the first client.
+    /// Starts an engine with default flags and the first Docker client.
     fn new() -> Self {
         Self::start(&[], |clients| clients.into_iter().next().unwrap())
     }
@@ -137,12 +137,12 @@ impl TestBench {
         self.docker.inspect(name, "/NetworkSettings/IPAddress")
     }
 
-    /// Where the running engine keeps everything.
+    /// The running engine's data directory.
     fn data_dir(&self) -> std::path::PathBuf {
         self.docker.ok(&["info", "--format", "{{.DockerRootDir}}"]).into()
     }
 
-    /// Removes all containers. Those that mind no SIGTERM take their whole time to be stopped.
+    /// Force-removes all containers, since those that ignore SIGTERM would use up their full stop timeout.
     fn remove_all_containers(&self) {
         let left = self.docker.ok(&["ps", "-aq"]);
         if !left.is_empty() {
@@ -151,14 +151,14 @@ impl TestBench {
         }
     }
 
-    /// Stops all and fails when anything is left.
+    /// Stops the engine and its containers, and fails if any resource leaked.
     fn finish(mut self) {
         self.engine.finish();
     }
 }
 
-/// Runs a test once for each docker client with `BERTH_TEST_FULL=1`, and otherwise with one of them: another for another
-/// test, and always the same one for the same.
+/// With `BERTH_TEST_FULL=1`, runs the test once per Docker client. Otherwise runs it with one client, chosen
+/// deterministically from the test's name.
 fn with_each_client(extra: &[&str], test: impl Fn(&mut TestBench)) {
     need_root();
     let count = clients(Path::new("/nowhere"), Path::new("/nowhere")).len();

@@ -25,13 +25,13 @@ fn assert_run_fails(bench: &TestBench, flags: &[&str], expected: &str) {
     );
 }
 
-/// A namespace of the container, as the link in its procfs.
+/// Returns the target of `/proc/self/ns/<kind>` in a new container.
 fn namespace(bench: &TestBench, flags: &[&str], kind: &str) -> String {
     let line = sh(bench, flags, &format!("ls -l /proc/self/ns/{kind}"));
     line.rsplit(' ').next().unwrap().to_owned()
 }
 
-/// The command of the container `one`, as its procfs has it.
+/// The `/proc/1/cmdline` of the container `one`.
 const SLEEP_CMDLINE: &str = "sleep\x001234\0";
 
 fn host_namespace(kind: &str) -> String {
@@ -70,7 +70,7 @@ fn host_namespaces_can_be_shared() {
     let name = fs::read_to_string("/proc/sys/kernel/hostname").unwrap();
     assert_eq!(sh(&bench, &["--uts", "host"], "hostname"), name.trim());
     assert_eq!(fs::read_to_string("/proc/sys/kernel/hostname").unwrap(), name);
-    // The score is that of the container, not of the host's first process.
+    // `--oom-score-adj` applies to the container's process, not to the host's PID 1.
     let before = fs::read_to_string("/proc/1/oom_score_adj").unwrap();
     assert_eq!(
         sh(
@@ -81,7 +81,7 @@ fn host_namespaces_can_be_shared() {
         "400"
     );
     assert_eq!(fs::read_to_string("/proc/1/oom_score_adj").unwrap(), before);
-    // Everything of a container ends with it, although the kernel does not see to it.
+    // All of a container's processes exit with it, even without a PID namespace to make the kernel kill them.
     let script = "sleep 4242 & exit 0";
     sh(&bench, &["--pid", "host"], script);
     let left = sh(&bench, &["--pid", "host"], "ps");
@@ -124,7 +124,7 @@ fn another_containers_namespaces_can_be_joined() {
             inside("ipc")
         );
         assert!(sh(bench, &["--pid", "container:one"], "ps").contains("sleep 1234"));
-        // Those of the container, and nobody else's.
+        // `/proc` shows only the joined container's processes.
         assert_eq!(
             sh(bench, &["--pid", "container:one"], "cat /proc/1/cmdline"),
             SLEEP_CMDLINE
@@ -143,7 +143,7 @@ fn another_containers_namespaces_can_be_joined() {
             network.starts_with("first\nfirst\n") && network.contains(&address),
             "{network}"
         );
-        // A second process in such a container sees the same.
+        // An exec process in the joining container sees the same processes.
         docker.ok(&[
             "run",
             "-d",
@@ -166,10 +166,10 @@ fn another_containers_namespaces_can_be_joined() {
     });
 }
 
-/// Joins the processes of the container `one`, and with them its users.
+/// Flags that join the network and PID namespaces of the container `one`, and with them its user namespace.
 const JOIN_FLAGS: [&str; 4] = ["--network", "container:one", "--pid", "container:one"];
 
-/// An engine whose containers have users of their own, and the container `one`.
+/// Starts an engine with user namespaces enabled, and runs the container `one`.
 fn start_with_userns() -> TestBench {
     let bench = TestBench::start(&["--userns-range", "1000000+65536"], |clients| {
         clients.into_iter().next().unwrap()
@@ -181,7 +181,7 @@ fn start_with_userns() -> TestBench {
 
 #[test]
 fn pid_namespace_can_be_joined_with_userns() {
-    if skip_on_reference("the users of containers are a setting of the daemon") {
+    if skip_on_reference("user namespaces are a daemon setting") {
         return;
     }
     let bench = start_with_userns();
@@ -221,7 +221,7 @@ fn pid_namespace_can_be_joined_with_userns() {
         status.contains("Uid:\t1000000\t1000000\t1000000\t1000000"),
         "{status}"
     );
-    // Without the first of them there are no others.
+    // Killing PID 1 kills every other process in the PID namespace.
     docker.ok(&["kill", "one"]);
     assert_eq!(docker.ok(&["wait", "two"]), "137");
     docker.ok(&["rm", "-f", "two", "one"]);
@@ -230,7 +230,7 @@ fn pid_namespace_can_be_joined_with_userns() {
 
 #[test]
 fn limits_apply_in_new_and_joined_user_namespaces() {
-    if skip_on_reference("the users of containers are a setting of the daemon") {
+    if skip_on_reference("user namespaces are a daemon setting") {
         return;
     }
     let bench = start_with_userns();
@@ -247,7 +247,7 @@ fn limits_apply_in_new_and_joined_user_namespaces() {
         "/made",
     ];
     let command = "pwd; exec cat /proc/self/limits /proc/self/oom_score_adj /proc/sys/kernel/shmmax";
-    // Also those that allow one process, where the way in takes two.
+    // Even `nproc=1` must work, although entering the namespaces takes two processes.
     for join_flags in [&[][..], &JOIN_FLAGS] {
         let output = sh(&bench, &[join_flags, &limits].concat(), command);
         assert!(
@@ -269,7 +269,7 @@ fn limits_apply_in_new_and_joined_user_namespaces() {
 
 #[test]
 fn pid_join_is_rejected_when_target_has_mounted_over_proc() {
-    if skip_on_reference("dockerd mounts a procfs among the processes that are shared") {
+    if skip_on_reference("dockerd mounts a new procfs in the shared PID namespace") {
         return;
     }
     let bench = TestBench::new();
@@ -323,7 +323,7 @@ fn invalid_namespace_joins_are_reported() {
     docker.ok(&["start", "still"]);
     assert_run_fails(&bench, &["--ipc", "container:still"], "non-shareable IPC");
     assert_run_fails(&bench, &["--pid", "sideways"], "PID");
-    // Its own shared memory, or none at all.
+    // `--ipc none` has no `/dev/shm`; `--ipc private` has its own.
     assert_eq!(
         sh(&bench, &["--ipc", "none"], "grep -c /dev/shm /proc/mounts; true"),
         "0"

@@ -1,4 +1,5 @@
-//! Networks that users make: names, isolation, several at a time, while containers run and over restarts.
+//! User-defined networks: DNS names, isolation, multiple networks per container, live connect and disconnect,
+//! and restarts.
 
 use std::time::Duration;
 
@@ -7,17 +8,17 @@ use serde_json::Value;
 
 use crate::{TestBench, with_each_client};
 
-/// Longest wait for what a busy machine does.
+/// Timeout for waits, long enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A /24 that only this engine has, apart from its own.
+/// Returns a /24 that is unique to this engine and distinct from its default subnet.
 pub(crate) fn subnet(bench: &TestBench, number: u8) -> String {
     let own = bench.scratch.subnet();
     let parts: Vec<u8> = own.split('.').take(3).map(|part| part.parse().unwrap()).collect();
     format!("10.{}.{}.0/24", parts[1] + 8 * number, parts[2])
 }
 
-/// The address at a place of a subnet.
+/// Returns the address in `subnet` with the given last octet.
 pub(crate) fn subnet_address(subnet: &str, octet: u8) -> String {
     format!("{}.{octet}", subnet.rsplit_once('.').unwrap().0)
 }
@@ -43,8 +44,7 @@ pub(crate) fn run_web_server(docker: &DockerCli, name: &str, args: &[&str]) {
     docker.ok(&all.concat());
 }
 
-/// What a container gets from another one by this name or address; an empty text when it gets nothing.
-/// Runs a container that does nothing.
+/// Runs a container that only sleeps.
 pub(crate) fn run_idle(docker: &DockerCli, name: &str, args: &[&str]) {
     let run = [
         &["run", "-d", "--name", name][..],
@@ -64,7 +64,7 @@ pub(crate) fn fetch(docker: &DockerCli, from: &str, host: &str) -> String {
 }
 
 pub(crate) fn wait_until_reachable(docker: &DockerCli, from: &str, host: &str) {
-    until(&format!("{host} answers {from}"), TIMEOUT, || {
+    until(&format!("{host} to respond to {from}"), TIMEOUT, || {
         fetch(docker, from, host).contains("hello").then_some(())
     });
 }
@@ -111,15 +111,16 @@ fn running_container_can_connect_to_and_disconnect_from_networks() {
             &["network", "connect", "--ip", &static_ip, "two", "old"],
             "Address already in use",
         );
-        // One of the default network gets a resolver with its first other one.
+        // A container on the default network gets the embedded DNS resolver when it joins its first
+        // user-defined network.
         docker.ok(&["network", "connect", "two", "old"]);
         wait_until_reachable(docker, "old", "web");
         docker.ok(&["network", "disconnect", "two", "web"]);
-        until("the end of the name", TIMEOUT, || {
+        until("the alias to stop resolving", TIMEOUT, || {
             (!lookup(docker, "user", "shop").contains(&static_ip)).then_some(())
         });
         assert_eq!(fetch(docker, "user", &static_ip), "");
-        // The route through what was left is another one's now.
+        // After a disconnect, the default route moves to a remaining network.
         docker.ok(&["network", "connect", "two", "web"]);
         docker.ok(&["network", "disconnect", "one", "web"]);
         let routes = docker.ok(&["exec", "web", "ip", "route"]);
@@ -138,7 +139,7 @@ fn running_container_can_connect_to_and_disconnect_from_networks() {
             &["network", "connect", "one", "web"],
             "network one not found",
         );
-        // Both networks over the next start.
+        // Both network attachments survive a container restart.
         docker.ok(&["restart", "-t", "0", "old"]);
         wait_until_reachable(docker, "old", "web");
         let networks = inspect(docker, "container", "old")["NetworkSettings"]["Networks"].clone();
@@ -152,8 +153,8 @@ fn running_container_can_connect_to_and_disconnect_from_networks() {
 
 fn wait_for_network_events(docker: &DockerCli) {
     let expected = ["create one", "connect two", "disconnect one", "destroy one"];
-    until("the events of networks", TIMEOUT, || {
-        // What is of this second is left out.
+    until("the network events", TIMEOUT, || {
+        // `--until 0s` omits events from the current second.
         let events = docker.ok(&[
             "events",
             "--since",
@@ -322,7 +323,7 @@ fn ipam_options_and_static_addresses_are_honoured() {
         "{}",
         full.stderr
     );
-    // A chosen address is there again after a restart.
+    // A static IP address survives a container restart.
     docker.ok(&["restart", "-t", "0", "cb"]);
     assert!(address("cb").starts_with(&subnet_address(&subnet, 99)));
     bench.finish();
@@ -343,7 +344,7 @@ fn unused_networks_are_pruned() {
     assert_eq!(listed("type=builtin"), "bridge\nhost\nnone");
     if !bench
         .engine
-        .differs("dockerd takes every network of a user for a dangling one")
+        .differs("dockerd treats every user-defined network as dangling")
     {
         assert_eq!(listed("dangling=true"), "kept");
     }
@@ -412,7 +413,7 @@ fn network_has_ipv6_only_when_enabled() {
     );
     wait_until_reachable(docker, "user", &format!("[{address}]"));
     assert!(lookup(docker, "user", "web").contains(&address));
-    // A network without it has none.
+    // Containers on a network without `--ipv6` get no IPv6 address.
     docker.ok(&[
         "run",
         "--rm",

@@ -1,4 +1,5 @@
-//! Names in networks that users make: who knows them, who is asked for others, and what the files say.
+//! DNS in user-defined networks: name scope, upstream forwarding, and the contents of `/etc/hosts` and
+//! `/etc/resolv.conf`.
 
 use std::net::UdpSocket;
 use std::time::{Duration, Instant};
@@ -39,7 +40,7 @@ fn container_names_resolve_only_within_their_network() {
         for name in ["db", "lone"] {
             assert_eq!(fetch(docker, "user", name), "", "{name} is in another network");
         }
-        // Neither by its address.
+        // Containers on other networks are not reachable by IP address either.
         for other in ["db", "lone"] {
             let format = "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}";
             let address = docker.ok(&["inspect", "-f", format, other]);
@@ -65,7 +66,7 @@ fn container_names_resolve_only_within_their_network() {
         assert_eq!(network["Containers"].as_object().unwrap().len(), 2);
         if !bench
             .engine
-            .differs("dockerd tells a gateway only if it was asked for")
+            .differs("dockerd reports a gateway only if one was configured")
         {
             let gateway = &network["IPAM"]["Config"][0]["Gateway"];
             assert_eq!(gateway.as_str().unwrap(), subnet_address(&front, 1));
@@ -96,7 +97,7 @@ fn networks_and_dns_survive_engine_restart() {
     bench.engine.restart();
     assert_eq!(inspect(&docker, "network", "front"), before);
     wait_until_reachable(&docker, "user", "web");
-    // The address of a running container is nobody else's.
+    // The restarted engine does not reassign a running container's IP address.
     run_idle(&docker, "third", &["--network", "front"]);
     let format = "{{.NetworkSettings.Networks.front.IPAddress}}";
     let addresses = ["web", "user", "third"].map(|name| docker.ok(&["inspect", "-f", format, name]));
@@ -111,14 +112,14 @@ fn networks_and_dns_survive_engine_restart() {
     bench.finish();
 }
 
-/// Answers every question for one name with an address, on a loopback address of the test's own.
+/// Starts a fake DNS server on a test-specific loopback address. It resolves every A query to the same address.
 fn start_dns_server(address: String) {
     let socket = UdpSocket::bind((address, 53)).unwrap();
     std::thread::spawn(move || {
         let mut buffer = [0; 512];
         while let Ok((length, from)) = socket.recv_from(&mut buffer) {
             let mut response = buffer[..length].to_vec();
-            // An answer with one record: the name asked for, A, IN, 60 seconds, 203.0.113.9; none for AAAA.
+            // Reply with one record (queried name, A, IN, TTL 60, 203.0.113.9), or with none for AAAA.
             let is_a = response[length - 3] == 1 || response.windows(4).any(|part| part == [0, 1, 0, 1]);
             response[2] = 0x81;
             response[3] = 0x80;
@@ -146,11 +147,11 @@ fn external_names_are_forwarded_to_container_dns_servers() {
     run_idle(docker, "user", &["--network", "front", "--dns", &server]);
     if !bench
         .engine
-        .differs("dockerd asks a server on loopback from within the container")
+        .differs("dockerd queries a server on loopback from within the container")
     {
         assert!(lookup(docker, "user", "else.where").contains("203.0.113.9"));
     }
-    // What leads nowhere asks nobody, and lets nobody through.
+    // An internal network forwards no DNS queries and has no route out.
     run_idle(docker, "closed", &["--network", "inner", "--dns", &server]);
     assert!(!lookup(docker, "closed", "else.where").contains("203.0.113.9"));
     run_web_server(docker, "web", &["--network", "inner"]);
@@ -158,7 +159,7 @@ fn external_names_are_forwarded_to_container_dns_servers() {
     let routes = docker.ok(&["exec", "closed", "ip", "route"]);
     if !bench
         .engine
-        .differs("a closed network of dockerd 20.10 has a route that leads nowhere")
+        .differs("dockerd 20.10 gives internal networks an unusable default route")
     {
         assert!(!routes.contains("default"), "{routes}");
     }
@@ -173,12 +174,12 @@ fn shared_alias_resolves_round_robin() {
     for name in ["one", "two"] {
         run_web_server(docker, name, &["--network", "front", "--network-alias", "both"]);
     }
-    // Nobody answers there.
+    // An upstream DNS server that never replies.
     let silent = subnet_address(&front, 54).replacen("10.", "127.", 1);
     let _silent = UdpSocket::bind((silent.as_str(), 53)).unwrap();
     run_idle(docker, "user", &["--network", "front", "--dns", &silent]);
     let addresses = ["one", "two"].map(|name| inspect_address(docker, name));
-    until("each of them first", Duration::from_secs(30), || {
+    until("each address to be listed first", Duration::from_secs(30), || {
         let firsts = [(); 4].map(|()| {
             let found = lookup(docker, "user", "both");
             let position = |address: &String| found.find(&format!("{address}\n"));
@@ -188,7 +189,7 @@ fn shared_alias_resolves_round_robin() {
     });
     if !bench
         .engine
-        .differs("dockerd asks other servers for the names of its networks' addresses")
+        .differs("dockerd forwards reverse lookups for its own subnets upstream")
     {
         let started = Instant::now();
         let found = lookup(docker, "user", &subnet_address(&front, 99));
@@ -253,7 +254,7 @@ fn host_and_dns_flags_appear_in_hosts_and_resolv_conf() {
     });
 }
 
-/// Compose files name links, options and addresses before anything runs.
+/// Compose sets links, driver options and addresses before any container runs.
 #[test]
 fn link_can_be_declared_before_its_target_exists() {
     let bench = TestBench::new();

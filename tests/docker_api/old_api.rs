@@ -1,4 +1,4 @@
-//! API 1.13 to 1.16 as scripts of 2014 speak it, by curl.
+//! API versions 1.13 to 1.16, called with curl as 2014-era scripts do.
 
 use std::process::{Command, Stdio};
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::TestBench;
 use crate::terminal::TIMEOUT;
 
-/// A request of curl; the last line of the output is the status.
+/// Sends a request with curl and returns the status and body. curl prints the status as its last line.
 fn curl(bench: &TestBench, method: &str, path: &str, body: Option<&str>) -> (u16, String) {
     let mut command = Command::new("curl");
     command
@@ -30,7 +30,7 @@ fn json(text: &str) -> Value {
     serde_json::from_str(text).unwrap_or_else(|error| panic!("{error}: {text}"))
 }
 
-/// The names of a list, newest first.
+/// Returns the container names in a list response, newest first.
 fn names(text: &str) -> Vec<String> {
     let rows = json(text);
     let name = |row: &Value| {
@@ -43,11 +43,11 @@ fn names(text: &str) -> Vec<String> {
     rows.as_array().unwrap().iter().map(name).collect()
 }
 
-/// What create said holds beside what start says.
+/// Asserts that limits set at create time survive a `HostConfig` sent with the start request.
 fn assert_limits_kept(bench: &TestBench, document: &serde_json::Value) {
     if !bench
         .engine
-        .differs("dockerd forgets limits of create when start says something")
+        .differs("dockerd drops create-time limits when start has a body")
     {
         assert_eq!(document["HostConfig"]["Memory"], 67_108_864, "{document}");
         assert_eq!(document["HostConfig"]["CpuShares"], 512);
@@ -64,7 +64,7 @@ fn legacy_api_versions_support_container_lifecycle() {
         assert_eq!(call("GET", "/_ping", None), (200, "OK".to_owned()));
         assert!(json(&call("GET", "/version", None).1)["ApiVersion"].is_string());
         assert!(json(&call("GET", "/info", None).1)["Containers"].is_number());
-        // Limits stand at the top level, and there is no HostConfig.
+        // In these API versions, resource limits are top-level fields and there is no `HostConfig`.
         let config = r#"{"Image":"app","Cmd":["sh","-c","echo $A; cat /given/file; sleep 1000"],"Env":["A=1"],
             "Memory":67108864,"MemorySwap":-1,"CpuShares":512,"Tty":false,"Volumes":{"/anon":{}}}"#;
         let (status, created) = call("POST", "/containers/create?name=old", Some(config));
@@ -101,7 +101,7 @@ fn legacy_api_versions_support_container_lifecycle() {
         assert_eq!(image["Author"], "me");
         if !bench
             .engine
-            .differs("dockerd reads the comment of later versions only")
+            .differs("dockerd reads only the newer comment parameter")
         {
             assert_eq!(image["Comment"], "remark");
         }
@@ -112,7 +112,7 @@ fn legacy_api_versions_support_container_lifecycle() {
         assert_eq!(call("GET", "/containers/old/json", None).0, 404);
     }
     bench.docker.ok(&["create", "--name", "body", "app", "true"]);
-    // From 1.24 on the start has no body.
+    // Since API 1.24 the start request must not have a body.
     let body = curl(
         &bench,
         "POST",
@@ -139,7 +139,7 @@ fn container_list_supports_limit_before_and_since() {
     assert_eq!(list("all=0"), [""; 0]);
     if bench
         .engine
-        .differs("dockerd 20.10 has forgotten since and before")
+        .differs("dockerd 20.10 no longer supports since and before")
     {
         return;
     }
@@ -149,7 +149,7 @@ fn container_list_supports_limit_before_and_since() {
     bench.finish();
 }
 
-/// Small clients write JSON into the target as it is, and a refusal has words.
+/// Minimal clients put unescaped JSON in the query string. A malformed request gets a 400 with a body.
 #[test]
 fn unescaped_json_in_query_string_is_accepted() {
     use std::io::{Read as _, Write as _};

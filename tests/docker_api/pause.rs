@@ -1,4 +1,4 @@
-//! Pausing: nothing of a container runs, it can be ended all the same, and another engine finds it as it was.
+//! Pause: all of a container's processes are frozen, it can still be stopped, and the state survives an engine restart.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use berth_harness::{request_unix, until};
 
 use crate::{TestBench, skip_on_reference, with_each_client};
 
-/// Longest wait for something that a container does.
+/// Timeout for a container to make progress or change state.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn run_busy_container(bench: &TestBench, name: &str, flags: &[&str]) {
@@ -26,7 +26,7 @@ fn state(bench: &TestBench, name: &str) -> String {
     bench.docker.ok(&["inspect", "--format", format, name])
 }
 
-/// CPU time of a container's first process: two looks at it tell whether it runs. It is on the host's side.
+/// CPU time of the container's PID 1, read from the host's `/proc`. Comparing two samples shows whether it is running.
 fn cpu_ticks(bench: &TestBench, name: &str) -> u64 {
     let pid = bench.docker.inspect(name, "/State/Pid");
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
@@ -36,7 +36,7 @@ fn cpu_ticks(bench: &TestBench, name: &str) -> u64 {
 
 fn wait_for_cpu_progress(bench: &TestBench, name: &str) {
     let first = cpu_ticks(bench, name);
-    until(&format!("{name} to go on"), TIMEOUT, || {
+    until(&format!("{name} to use CPU time"), TIMEOUT, || {
         (cpu_ticks(bench, name) > first).then_some(())
     });
 }
@@ -67,13 +67,17 @@ fn pause_and_unpause() {
             "Container box is paused, unpause the container before exec",
         );
         assert_fails(&["rm", "box"], "You cannot remove a paused container");
-        assert_eq!(cpu_ticks(bench, "box"), stopped, "nothing of it has run");
+        assert_eq!(
+            cpu_ticks(bench, "box"),
+            stopped,
+            "a paused container uses no CPU time"
+        );
         assert_eq!(docker.ok(&["unpause", "box"]), "box");
         assert_eq!(state(bench, "box"), "running true false");
         wait_for_cpu_progress(bench, "box");
         assert_fails(&["unpause", "box"], "is not paused");
         docker.ok(&["kill", "box"]);
-        until("the end", TIMEOUT, || {
+        until("the container to exit", TIMEOUT, || {
             state(bench, "box").starts_with("exited").then_some(())
         });
         assert_fails(&["pause", "box"], "is not running");
@@ -86,7 +90,7 @@ fn pause_and_unpause() {
         let events = events(bench, "box");
         assert_eq!(
             events, "create start pause unpause kill die",
-            "attach and exec events are others"
+            "only lifecycle events are expected"
         );
         docker.ok(&["rm", "box"]);
     });
@@ -117,7 +121,7 @@ fn paused_containers_can_be_stopped_killed_and_removed() {
     with_each_client(&[], |bench| {
         let docker = &bench.docker;
         let wait_for_exit = |name: &str, code: &str| {
-            until(&format!("the end of {name}"), TIMEOUT, || {
+            until(&format!("{name} to exit"), TIMEOUT, || {
                 let state = docker.ok(&[
                     "inspect",
                     "--format",
@@ -163,7 +167,7 @@ fn paused_containers_can_be_stopped_killed_and_removed() {
                 .is_empty()
                 .then_some(())
         });
-        // The end of the engine ends what is paused too.
+        // Engine teardown must also stop paused containers.
         run_busy_container(bench, "last", &[]);
         docker.ok(&["pause", "last"]);
     });

@@ -1,5 +1,4 @@
-//! Numbers of processes come again: whoever has that of a dead container or of a dead keeper now is a stranger, and nobody
-//! touches it.
+//! PID reuse: the engine must never touch an unrelated process that has taken the PID of a dead container or keeper.
 
 use std::fs::Permissions;
 use std::io::{Read as _, Write as _};
@@ -16,31 +15,31 @@ use crate::kills::TIMEOUT;
 use crate::reference::Daemon;
 use crate::{TestBench, berth, skip_on_reference};
 
-/// Races between the news of an end and a request.
+/// How many times to race an exit event against a request.
 const ROUNDS: u32 = 3;
 const FULL_RUN_ROUNDS: u32 = 10;
 
-/// Tries to get one number: anybody else's new process may take it first.
+/// Attempts to obtain a specific PID, since another new process may take it first.
 const MAX_PID_ATTEMPTS: u32 = 200;
 
-/// A pid namespace, in which an engine lives and numbers can be had again.
+/// A PID namespace in which the engine runs and PID reuse can be forced.
 struct PidNamespace {
-    /// The first process of the namespace; all others end with it.
+    /// The namespace's PID 1; all other processes die with it.
     _init: Process,
     scratch: Scratch,
 }
 
-/// Runs a test whose children live in a pid namespace of its own.
+/// Runs a test whose child processes are in a new PID namespace.
 ///
-/// The thread matters: the caller's may be the one that runs every test.
+/// Uses a new thread, because `unshare` affects the calling thread, which may also run the other tests.
 fn with_pid_namespace(test: impl FnOnce(&PidNamespace) + Send) {
     need_root();
     let result = std::thread::scope(|scope| {
         let inside = || {
             unshare(CloneFlags::CLONE_NEWPID)
-                .unwrap_or_else(|error| panic!("no pid namespace could be made: {error}"));
+                .unwrap_or_else(|error| panic!("cannot create a pid namespace: {error}"));
             let scratch = Scratch::new();
-            // Who loses its parent in there is this one's, which waits for all.
+            // This shell is PID 1 and reaps orphaned processes.
             let mut command = Command::new("/bin/sh");
             command.args(["-c", "sleep 1000000 & wait"]);
             let init = Process::start(&mut command, &scratch.join("init"));
@@ -54,7 +53,7 @@ fn with_pid_namespace(test: impl FnOnce(&PidNamespace) + Send) {
 }
 
 impl PidNamespace {
-    /// The binary, which sees the processes of the namespace.
+    /// A wrapper for the `berth` binary that mounts this namespace's `/proc` first.
     fn berth(&self) -> Berth {
         let path = self.scratch.join("numbered");
         let inner = format!(
@@ -73,30 +72,30 @@ impl PidNamespace {
         TestBench::with_engine(scratch, engine, |clients| clients.into_iter().next().unwrap())
     }
 
-    /// What a script prints that sees the namespace's processes.
+    /// Runs a shell script with this namespace's `/proc` mounted.
     fn script(&self, text: &str) -> CommandOutput {
         let text = format!("mount -t proc proc /proc && {{ {text}; }}");
         run(Command::new("unshare").args(["-m", "sh", "-c", &text]), TIMEOUT)
     }
 
-    /// Ends a process at once, and waits until its number is free.
+    /// Sends SIGKILL to a process and waits until its PID is free.
     fn kill(&self, pid: u32) {
         self.script(&format!("kill -9 {pid}")).ok();
         self.wait_for_exit(pid);
     }
 
     fn wait_for_exit(&self, pid: u32) {
-        until("the end of a process", TIMEOUT, || {
+        until("a process to exit", TIMEOUT, || {
             (self.script(&format!("test -e /proc/{pid}")).code != 0).then_some(())
         });
     }
 
-    /// A process with this number, which has nothing to do with anybody.
+    /// Spawns an unrelated process with the given PID.
     fn spawn_bystander(&self, pid: u32) -> Bystander<'_> {
         self.spawn_bystander_with(pid, "sleep 4321")
     }
 
-    /// The same with a command of the caller's, which has 4321 in its last words.
+    /// Like `spawn_bystander`, with a custom command that must end up running `sleep 4321`.
     fn spawn_bystander_with(&self, pid: u32, command: &str) -> Bystander<'_> {
         let text = format!(
             "i=0; while test $i -lt {MAX_PID_ATTEMPTS}; do i=$((i+1)); echo {} > /proc/sys/kernel/ns_last_pid; \
@@ -104,18 +103,14 @@ impl PidNamespace {
             pid - 1
         );
         let spawned = self.script(&text);
-        assert_eq!(
-            spawned.code, 0,
-            "{pid} could not be had again: {}",
-            spawned.stderr
-        );
+        assert_eq!(spawned.code, 0, "cannot reuse pid {pid}: {}", spawned.stderr);
         let mut bystander = Bystander {
             namespace: self,
             pid,
             initial_snapshot: String::new(),
         };
-        // It may not be that program yet.
-        until("the stranger to be itself", TIMEOUT, || {
+        // The process may not have called exec yet.
+        until("the bystander to exec sleep", TIMEOUT, || {
             bystander.initial_snapshot = bystander.snapshot();
             bystander.initial_snapshot.starts_with("sleep 4321").then_some(())
         });
@@ -136,7 +131,7 @@ struct Bystander<'a> {
 }
 
 impl Bystander<'_> {
-    /// Its command, what it was told to do, its namespaces and its groups.
+    /// Captures the process's command line, state, pending signals, namespaces, cgroups, root and working directory.
     fn snapshot(&self) -> String {
         let proc = format!("/proc/{}", self.pid);
         let text = format!(
@@ -150,7 +145,7 @@ impl Bystander<'_> {
         assert_eq!(
             self.snapshot(),
             self.initial_snapshot,
-            "the stranger has been touched"
+            "the bystander process was affected"
         );
     }
 }
@@ -160,7 +155,7 @@ fn pid_of(bench: &TestBench, name: &str) -> u32 {
     pid.parse().unwrap()
 }
 
-/// A container that is said to be dead is treated so, whoever has its number.
+/// Asserts that the engine treats the container as exited, even though another process now has its PID.
 fn assert_exited(bench: &TestBench, name: &str, code: &str, bystander: &Bystander<'_>) {
     let docker = &bench.docker;
     let format = "{{.State.Status}} {{.State.Running}} {{.State.Pid}} {{.State.ExitCode}}";
@@ -183,7 +178,7 @@ fn assert_exited(bench: &TestBench, name: &str, code: &str, bystander: &Bystande
         );
         bystander.assert_untouched();
     }
-    // To stop what has stopped is no error.
+    // Stopping a stopped container is not an error.
     docker.ok(&["stop", "-t", "0", name]);
     assert_eq!(docker.ok(&["wait", name]), code);
     let stats = docker.ok(&[
@@ -200,7 +195,7 @@ fn assert_exited(bench: &TestBench, name: &str, code: &str, bystander: &Bystande
     bystander.assert_untouched();
 }
 
-/// A root file system of the stranger's own.
+/// Creates a separate root filesystem for the bystander process.
 fn bystander_rootfs(bench: &TestBench) -> std::path::PathBuf {
     let root = bench.scratch.join("other");
     std::fs::create_dir(&root).unwrap();
@@ -214,7 +209,7 @@ fn bystander_rootfs(bench: &TestBench) -> std::path::PathBuf {
     root
 }
 
-/// Runs a container that stays, and says its process's number.
+/// Starts a long-running container and returns its PID.
 fn start_container(bench: &TestBench, name: &str) -> u32 {
     let script = format!("echo {name} > /mark; exec sleep 1000");
     bench
@@ -235,14 +230,15 @@ fn process_reusing_dead_container_pid_is_untouched() {
         let mut bench = namespace.bench();
         let docker = bench.docker.clone();
         let beside = start_container(&bench, "beside");
-        // It ends while the engine looks on.
+        // The container exits while the engine is running.
         let first = start_container(&bench, "first");
         docker.ok(&["kill", "first"]);
         docker.ok(&["wait", "first"]);
         namespace.wait_for_exit(first);
         let bystander = namespace.spawn_bystander(first);
         assert_exited(&bench, "first", "137", &bystander);
-        // It ends while there is no engine; the keeper has seen how. So does a command in a container that goes on.
+        // A container exits while the engine is down, and the keeper records its status. An exec process in
+        // another, running container exits too.
         let second = start_container(&bench, "second");
         docker.ok(&["exec", "-d", "beside", "sleep", "2000"]);
         let find = "grep -l 2000 /proc/[0-9]*/cmdline | grep -v /$$/ | cut -d/ -f3";
@@ -265,7 +261,7 @@ fn process_reusing_dead_container_pid_is_untouched() {
         docker.ok(&["pause", "beside"]);
         docker.ok(&["unpause", "beside"]);
         docker.ok(&["rm", "-f", "beside"]);
-        // A new run gets a number of its own, and ends alone.
+        // A restarted container gets a new PID, and removing it affects no other process.
         for name in ["first", "second"] {
             docker.ok(&["start", name]);
             assert!(![first, second, command].contains(&pid_of(&bench, name)));
@@ -292,7 +288,7 @@ fn process_reusing_dead_keeper_pid_is_untouched() {
         let keeper = namespace.parent(first);
         bench.engine.kill();
         namespace.kill(keeper);
-        // Nobody is left to say how it ended. The other one runs until the next engine ends it.
+        // Without a keeper the exit status of `first` is lost. `second` runs until the next engine kills it.
         namespace.kill(first);
         let bystanders = [
             namespace.spawn_bystander(first),
@@ -317,10 +313,10 @@ fn process_reusing_dead_keeper_pid_is_untouched() {
     });
 }
 
-/// The engine has not heard of the end yet when it is asked for a file.
+/// An archive request arrives before the engine has processed the container's exit event.
 #[test]
 fn archive_request_racing_exit_event_does_not_read_from_reused_pid() {
-    if skip_on_reference("a halted engine") {
+    if skip_on_reference("an engine stopped with SIGSTOP") {
         return;
     }
     with_pid_namespace(|namespace| {
@@ -337,7 +333,7 @@ fn archive_request_racing_exit_event_does_not_read_from_reused_pid() {
             kill(engine, Signal::SIGSTOP).unwrap();
             namespace.kill(pid);
             let bystander = namespace.spawn_bystander_with(pid, &command);
-            // It waits for the engine, as the news does.
+            // The request and the exit event both stay queued until the engine resumes.
             let mut stream = UnixStream::connect(bench.engine.socket()).unwrap();
             let request_text =
                 "GET /containers/box/archive?path=/mark HTTP/1.1\r\nHost: d\r\nConnection: close\r\n\r\n";

@@ -1,4 +1,4 @@
-//! Long ranges of published ports, as telephony and relays for video have them.
+//! Large published port ranges, as used by VoIP servers and video relays.
 
 use std::net::{TcpListener, UdpSocket};
 
@@ -7,7 +7,7 @@ use berth_harness::enter_new_netns;
 use crate::ports::{HTTP_SERVER_ARGS, TIMEOUT, bind_udp_in_container, wait_for_http};
 use crate::{TestBench, skip_on_reference};
 
-/// Sockets, files and pipes of an engine that has no more than a few containers.
+/// Upper limit on the open file descriptors of an engine with a few containers.
 const MAX_ENGINE_FDS: usize = 500;
 
 fn assert_udp_round_trip(bench: &TestBench, port: u16) {
@@ -29,7 +29,7 @@ fn ten_thousand_ports_can_be_published() {
     if skip_on_reference("dockerd starts a process for each port") {
         return;
     }
-    // Somebody on this host may have one of them.
+    // Use a private network namespace, since some of these ports may be in use on the host.
     enter_new_netns();
     let mut bench = TestBench::new();
     let docker = bench.docker.clone();

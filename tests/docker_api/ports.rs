@@ -1,4 +1,4 @@
-//! Published ports: every way to ask for them, who reaches them, and what is left of them.
+//! Published ports: every `-p` and `-P` form, reachability, and cleanup.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket};
@@ -10,11 +10,11 @@ use crate::{TestBench, skip_on_reference, with_each_client};
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Long enough for a connection on this host.
+/// Timeout for a local TCP connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) fn wait_for_http(address: &str) -> String {
-    until(&format!("an answer of {address}"), TIMEOUT, || {
+    until(&format!("a response from {address}"), TIMEOUT, || {
         let mut stream = TcpStream::connect(address).ok()?;
         stream.set_read_timeout(Some(TIMEOUT)).ok()?;
         stream.write_all(b"GET /index.html HTTP/1.0\r\n\r\n").ok()?;
@@ -50,7 +50,7 @@ fn every_publish_form_is_reachable_from_the_host() {
         let number: u16 = random.strip_prefix("0.0.0.0:").unwrap().parse().unwrap();
         assert!(number >= 1024);
         wait_for_http(&format!("127.0.0.1:{number}"));
-        // All published ports of the container, in order.
+        // Without a port argument, `docker port` lists all published ports.
         let all = docker.ok(&["port", "random"]);
         for port in ["80/tcp", "90/tcp", "91/tcp", "92/tcp"] {
             assert!(all.contains(port), "{all}");
@@ -58,7 +58,7 @@ fn every_publish_form_is_reachable_from_the_host() {
         run("exposed", &["-P", "--expose", "80", "--expose", "53/udp"]);
         wait_for_http(&published_address(bench, "exposed", "80/tcp").replace("0.0.0.0", "127.0.0.1"));
         assert!(published_address(bench, "exposed", "53/udp").starts_with("0.0.0.0:"));
-        // Another container and the container itself, by an address of the host.
+        // Hairpin NAT: another container and the container itself reach the port through a host address.
         let gateway = docker.ok(&["inspect", "-f", "{{.NetworkSettings.Gateway}}", "random"]);
         let url = format!("http://{gateway}:{number}/index.html");
         for from in ["exposed", "random"] {
@@ -70,7 +70,7 @@ fn every_publish_form_is_reachable_from_the_host() {
     });
 }
 
-/// A socket in the network of a container: no applet of the test image listens to datagrams.
+/// Binds a UDP socket in a container's network namespace, because the test image has no UDP server.
 pub(crate) fn bind_udp_in_container(bench: &TestBench, name: &str, port: u16) -> UdpSocket {
     let pid = bench.docker.inspect(name, "/State/Pid");
     std::thread::scope(|scope| {
@@ -136,7 +136,7 @@ fn host_port_cannot_be_allocated_twice() {
     );
     let message = format!("Bind for 0.0.0.0:{port} failed: port is already allocated");
     assert!(second.stderr.contains(&message), "{}", second.stderr);
-    // Nor does a program of the host get it.
+    // A host process cannot bind the published port either.
     TcpListener::bind(("127.0.0.1", port)).unwrap_err();
     docker.ok(&["rm", "-f", "one"]);
     docker.ok(&["start", "two"]);
@@ -144,7 +144,7 @@ fn host_port_cannot_be_allocated_twice() {
     let used = TcpListener::bind(("127.0.0.1", 0)).unwrap();
     let number = used.local_addr().unwrap().port();
     let third = docker.run(&["run", "--rm", "-p", &format!("{number}:80"), "app", "true"]);
-    // Held by a program and not by a container, dockerd says: address already in use.
+    // If a non-container process holds the port, dockerd reports "address already in use".
     let named = third.stderr.contains(&format!("0.0.0.0:{number}"));
     assert!(named && third.stderr.contains("already"), "{}", third.stderr);
     bench.finish();
@@ -166,7 +166,7 @@ fn ports_survive_engine_restart_and_are_freed_on_removal() {
     .concat());
     wait_for_http(&address);
     bench.engine.kill();
-    // The kernel leads on.
+    // The kernel keeps forwarding while the engine is down.
     wait_for_http(&address);
     bench.engine.restart();
     wait_for_http(&address);
@@ -177,7 +177,7 @@ fn ports_survive_engine_restart_and_are_freed_on_removal() {
         taken.stderr
     );
     docker.ok(&["rm", "-f", "web"]);
-    until("the end of the port", TIMEOUT, || {
+    until("the port to be released", TIMEOUT, || {
         TcpListener::bind(&address).ok().map(drop)
     });
     bench.finish();
@@ -196,7 +196,7 @@ fn ports_can_be_published_from_user_defined_network() {
     .concat());
     let address = published_address(&bench, "web", "80").replace("0.0.0.0", "127.0.0.1");
     wait_for_http(&address);
-    // Left with its network.
+    // Disconnecting the network unpublishes the port.
     docker.ok(&["network", "disconnect", "net", "web"]);
     assert_eq!(docker.ok(&["port", "web"]), "");
     TcpStream::connect_timeout(&address.parse().unwrap(), CONNECT_TIMEOUT).unwrap_err();
@@ -248,7 +248,7 @@ fn ports_follow_a_container_from_network_to_network() {
         }
     };
     assert_reachable();
-    // The other network leads on; one that leads nowhere does not.
+    // The ports move to the other regular network, not to the internal one.
     docker.ok(&["network", "connect", "closed", "web"]);
     docker.ok(&["network", "connect", "two", "web"]);
     docker.ok(&["network", "disconnect", "one", "web"]);
@@ -259,16 +259,14 @@ fn ports_follow_a_container_from_network_to_network() {
         bench.engine.restart();
         assert_reachable();
     }
-    if skip_on_reference(
-        "dockerd still tells of ports that led into a network that was left for an internal one",
-    ) {
+    if skip_on_reference("dockerd still lists published ports when only an internal network remains") {
         docker.ok(&["network", "disconnect", "closed", "web"]);
     }
     docker.ok(&["network", "disconnect", "two", "web"]);
     assert_eq!(docker.ok(&["port", "web"]), "");
     assert_port_closed(fixed);
-    // Free for others meanwhile: then the container is not connected.
-    if !skip_on_reference("dockerd 20.10 keeps a place that it could not connect") {
+    // The port is free in the meantime. If another process takes it, `network connect` fails and is rolled back.
+    if !skip_on_reference("dockerd 20.10 keeps an endpoint that it could not connect") {
         let other = TcpListener::bind(format!("127.0.0.1:{fixed}")).unwrap();
         crate::networks::assert_fails(docker, &["network", "connect", "one", "web"], "already");
         drop(other);
@@ -278,7 +276,7 @@ fn ports_follow_a_container_from_network_to_network() {
     docker.ok(&["network", "connect", "one", "web"]);
     assert_reachable();
     docker.ok(&["rm", "-f", "web"]);
-    until("the end of the port", TIMEOUT, || {
+    until("the port to be released", TIMEOUT, || {
         TcpListener::bind(format!("127.0.0.1:{fixed}")).ok().map(drop)
     });
     bench.finish();
@@ -313,7 +311,7 @@ fn host_binding_option_sets_default_publish_address() {
     assert_eq!(
         published_address(&bench, "web", "81"),
         format!("0.0.0.0:{fixed}"),
-        "the user said so"
+        "an explicit address overrides the default"
     );
     let wrong = [
         "network",

@@ -1,4 +1,4 @@
-//! Ports that are published on IPv6 addresses: containers with such an address and without, and what each family has.
+//! Ports published on IPv6 addresses: containers with and without an IPv6 address, and allocation per address family.
 
 use std::net::{Ipv6Addr, TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
@@ -10,12 +10,12 @@ use crate::networks::subnet;
 use crate::ports::{HTTP_SERVER_ARGS, TIMEOUT, bind_udp_in_container, wait_for_http};
 use crate::{TestBench, skip_on_reference, with_each_client};
 
-/// Long enough for a connection on this host.
+/// Timeout for a local TCP connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// dockerd 20.10 gives the two families ports of their own, and needs its proxy for the second one.
+/// dockerd 20.10 allocates different ports for IPv4 and IPv6, and needs its userland proxy for IPv6.
 fn skip_on_dockerd() -> bool {
-    skip_on_reference("ports of both families as dockerd has them since 23.0")
+    skip_on_reference("dual-stack ports as in dockerd 23.0 and later")
 }
 
 fn serve(bench: &TestBench, name: &str, args: &[&str]) {
@@ -23,7 +23,7 @@ fn serve(bench: &TestBench, name: &str, args: &[&str]) {
     bench.docker.ok(&all);
 }
 
-/// The bindings of a port as an inspect has them, `ADDRESS PORT`.
+/// Returns a port's bindings from `docker inspect`, each as `ADDRESS PORT`.
 fn bindings(bench: &TestBench, name: &str, port: &str) -> Vec<String> {
     let text = bench
         .docker
@@ -38,7 +38,7 @@ fn bindings(bench: &TestBench, name: &str, port: &str) -> Vec<String> {
         .map_or(Vec::new(), |list| list.iter().map(one).collect())
 }
 
-/// The port of the first binding.
+/// The host port of the first binding of `80/tcp`.
 fn host_port(bench: &TestBench, name: &str) -> u16 {
     let first = &bindings(bench, name, "80/tcp")[0];
     first.rsplit_once(' ').unwrap().1.parse().unwrap()
@@ -48,7 +48,7 @@ fn is_refused(address: &str) -> bool {
     TcpStream::connect_timeout(&address.parse().unwrap(), CONNECT_TIMEOUT).is_err()
 }
 
-/// Makes a network with IPv6, and tells the bridge's address in it.
+/// Creates an IPv6-enabled network and returns its bridge's IPv6 address.
 fn create_ipv6_network(bench: &TestBench, name: &str, number: u8) -> String {
     let ipv4_subnet = subnet(bench, number);
     let parts: Vec<&str> = ipv4_subnet.split('.').collect();
@@ -118,8 +118,12 @@ fn each_publish_form_binds_only_its_address_families() {
             assert_eq!(bindings(bench, name, "80/tcp"), expected, "{publish}");
             wait_for_http(&format!("{reached}:{fixed}"));
             let refused = refused.map(|host| is_refused(&format!("{host}:{fixed}")));
-            assert_ne!(refused, Some(false), "{publish} is reached by both");
-            // Its connections are just ending, and the next one takes the port.
+            assert_ne!(
+                refused,
+                Some(false),
+                "{publish} is reachable over both IPv4 and IPv6"
+            );
+            // The next container reuses the port while this one's connections are still closing.
             bench.docker.ok(&["rm", "-f", name]);
         }
         serve(bench, "exposed", &["-P", "--expose", "80"]);
@@ -154,7 +158,7 @@ fn ports_are_allocated_per_address_family() {
     }
     TcpListener::bind((Ipv6Addr::LOCALHOST, port)).unwrap_err();
     bench.docker.ok(&["rm", "-f", "four"]);
-    // What is half of it is not left behind by a start that failed.
+    // A start that fails on the IPv6 binding must not leak the IPv4 binding.
     let refused = bench.docker.run(&["run", "--rm", "-p", &both, "app", "true"]);
     assert!(
         refused.stderr.contains(&format!("[::]:{port}")),
@@ -186,7 +190,7 @@ fn published_port_of_ipv6_container_is_reachable() {
     for address in ["[::1]", "127.0.0.1", &format!("[{host}]")] {
         wait_for_http(&format!("{address}:{port}"));
     }
-    // From another container, and from itself.
+    // The port is reachable from another container and from the container itself.
     let url = format!("http://[{host}]:{port}/index.html");
     for from in ["user", "web"] {
         let text = docker.ok(&[
@@ -198,10 +202,10 @@ fn published_port_of_ipv6_container_is_reachable() {
     for address in ["[::1]", &format!("[{host}]")] {
         assert!(
             is_refused(&format!("{address}:{port}")),
-            "{address} after it has left"
+            "{address} after the disconnect"
         );
     }
-    // Back again, and then in a network without IPv6.
+    // Reconnect, then move the container to a network without IPv6.
     docker.ok(&["network", "connect", "six", "web"]);
     wait_for_http(&format!("[::1]:{}", host_port(&bench, "web")));
     crate::networks::create_network(&bench, "four", 2, &[]);
@@ -237,7 +241,7 @@ fn published_udp_port_works_over_ipv6() {
     let inside = bind_udp_in_container(&bench, "sink", 7000);
     inside.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut buffer = [0; 16];
-    // More than a few, which all stay for a while.
+    // Use many clients; the relay keeps a session for each of them for a while.
     for number in 0..300_u32 {
         let payload = &number.to_le_bytes();
         let outside = UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)).unwrap();
@@ -254,7 +258,7 @@ fn published_udp_port_works_over_ipv6() {
         .text();
     let mut lines = page.lines();
     let count = lines.find_map(|line| line.strip_prefix("berth_engine_relayed_clients{protocol=\"udp\"} "));
-    // Some may have had the port of an earlier one.
+    // Some clients may have reused an earlier client's source port.
     let count: u32 = count.unwrap().parse().unwrap();
     assert!((257..=300).contains(&count), "{count}");
     drop(inside);
@@ -278,7 +282,7 @@ fn ipv6_ports_survive_engine_restart_and_are_freed_on_removal() {
     let relayed = [format!("[::1]:{web}"), format!("[::1]:{plain}")];
     wait_for_http(&direct);
     bench.engine.kill();
-    // The kernel leads on; what the engine passes on waits for it.
+    // Kernel forwarding continues; ports that the engine relays in userspace are down until it restarts.
     wait_for_http(&direct);
     assert!(relayed.iter().all(|address| is_refused(address)));
     bench.engine.restart();
@@ -292,7 +296,7 @@ fn ipv6_ports_survive_engine_restart_and_are_freed_on_removal() {
         taken.stderr
     );
     docker.ok(&["rm", "-f", "web", "plain"]);
-    until("the end of the ports", TIMEOUT, || {
+    until("the ports to be released", TIMEOUT, || {
         let free = |port| TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)).ok();
         free(web).and(free(plain)).map(drop)
     });

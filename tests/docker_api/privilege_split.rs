@@ -1,4 +1,5 @@
-//! The split of privilege: the process that clients talk to is not root and can do nothing, and everything works through it.
+//! Privilege separation: the client-facing front process runs unprivileged and sandboxed, and the whole API
+//! works through it.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -13,10 +14,10 @@ use crate::{TestBench, skip_on_reference, with_each_client};
 
 pub(crate) const PRIVILEGE_SPLIT_FLAG: &str = "--privilege-split";
 
-/// Longer than either half takes to notice the end of the other.
+/// Timeout for the engine or the front process to notice that the other has exited.
 const EXIT_DETECTION_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The children of an engine that were started as fronts.
+/// PIDs of the engine's children that were started as front processes (`__front`).
 fn front_pids(engine: u32) -> Vec<u32> {
     let all = fs::read_dir("/proc").unwrap().filter_map(Result::ok);
     all.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
@@ -49,7 +50,7 @@ pub(crate) fn start_with_first_client(extra: &[&str]) -> TestBench {
     TestBench::start(extra, |clients| clients.into_iter().next().unwrap())
 }
 
-/// Every thread of a process must be without rights, not only its first.
+/// Asserts that every thread of the process is unprivileged, not only the main thread.
 fn assert_unprivileged(process: u32, user: &str, group: &str) {
     let threads = fs::read_dir(format!("/proc/{process}/task")).unwrap();
     let mut count = 0;
@@ -71,10 +72,11 @@ fn assert_unprivileged(process: u32, user: &str, group: &str) {
         assert_eq!(status_field(&status, "NoNewPrivs"), ["1"], "{status}");
         assert_eq!(status_field(&status, "Seccomp"), ["2"], "{status}");
     }
-    assert!(count > 1, "a runtime has threads");
+    assert!(count > 1, "the async runtime should have several threads");
 }
 
-/// What a process could reach must not be the host.
+/// Asserts that the process is isolated from the host: namespaces, mounts, routes, rlimits, environment and
+/// file descriptors.
 fn assert_sandboxed(process: u32, engine: u32) {
     let proc_path = |id: u32, name: &str| format!("/proc/{id}/{name}");
     let namespace = |id: u32, kind: &str| fs::read_link(proc_path(id, &format!("ns/{kind}"))).unwrap();
@@ -86,7 +88,10 @@ fn assert_sandboxed(process: u32, engine: u32) {
     let root: Vec<_> = fs::read_dir(proc_path(process, "root")).unwrap().collect();
     assert!(root.is_empty(), "{root:?}");
     let routes = fs::read_to_string(proc_path(process, "net/route")).unwrap();
-    assert!(routes.lines().count() <= 1, "more than a heading: {routes}");
+    assert!(
+        routes.lines().count() <= 1,
+        "routing table is not empty: {routes}"
+    );
     let limits = fs::read_to_string(proc_path(process, "limits")).unwrap();
     for name in ["Max file size", "Max core file size", "Max locked memory"] {
         let line = limits.lines().find_map(|line| line.strip_prefix(name)).unwrap();
@@ -129,7 +134,7 @@ fn front_process_is_unprivileged() {
         let process = front_pid(&bench);
         assert_unprivileged(process, user, group);
         assert_sandboxed(process, bench.engine.id());
-        // The engine has given the doors away: only the front listens on them.
+        // The engine has handed off its listening sockets: only the front process holds them.
         let inodes = |id: u32| -> Vec<String> {
             let all = fs::read_dir(format!("/proc/{id}/fd"))
                 .unwrap()
@@ -190,7 +195,7 @@ fn api_works_through_front_process() {
     with_each_client(&[PRIVILEGE_SPLIT_FLAG], |bench| {
         let docker = &bench.docker;
         let scratch = &bench.scratch;
-        // Longer than a frame, and neither text nor a multiple of one.
+        // Binary data that is larger than one frame and not a multiple of the frame size.
         let bytes: Vec<u8> = (0..3_000_017_u32).map(|index| (index % 251) as u8).collect();
         let mut command = docker.command(&[
             "run",
@@ -255,7 +260,7 @@ fn engine_and_front_exit_together_and_containers_survive() {
         .ok(&["run", "-d", "--name", "counter", "app", "sh", "-c", script]);
     let engine = bench.engine.id();
     kill(Pid::from_raw(front_pid(&bench).cast_signed()), Signal::SIGKILL).unwrap();
-    until("the end of the engine", EXIT_DETECTION_TIMEOUT, || {
+    until("the engine to exit", EXIT_DETECTION_TIMEOUT, || {
         let status = fs::read_to_string(format!("/proc/{engine}/status")).unwrap_or_default();
         matches!(
             status_field(&status, "State").first().map(String::as_str),
@@ -264,10 +269,7 @@ fn engine_and_front_exit_together_and_containers_survive() {
         .then_some(())
     });
     let log = bench.engine.log();
-    assert!(
-        log.contains("the process that clients talk to has ended"),
-        "{log}"
-    );
+    assert!(log.contains("the API front-end process has exited"), "{log}");
     assert!(log.contains("signal: 9 (SIGKILL)"), "{log}");
     bench.engine.restart();
     assert_eq!(
@@ -278,7 +280,7 @@ fn engine_and_front_exit_together_and_containers_survive() {
     );
     let old_front = front_pid(&bench);
     bench.engine.kill();
-    until("the end of the front", EXIT_DETECTION_TIMEOUT, || {
+    until("the front process to exit", EXIT_DETECTION_TIMEOUT, || {
         let cmdline = fs::read(format!("/proc/{old_front}/cmdline")).unwrap_or_default();
         cmdline.is_empty().then_some(())
     });
@@ -290,7 +292,8 @@ fn engine_and_front_exit_together_and_containers_survive() {
     bench.finish();
 }
 
-/// The kernel ends it: a front that does not want to end would keep the doors from the next engine.
+/// The kernel kills the front process when the engine dies; otherwise a hung one would keep the listening
+/// sockets from the next engine.
 #[test]
 fn hung_front_process_dies_with_its_engine() {
     if skip_on_reference("kills of Berth's processes") {
@@ -305,7 +308,7 @@ fn hung_front_process_dies_with_its_engine() {
     assert_eq!(bench.docker.ok(&["run", "--rm", "app", "echo", "again"]), "again");
     let cmdline = fs::read(format!("/proc/{hung}/cmdline")).unwrap_or_default();
     assert!(cmdline.is_empty());
-    // And the end of an engine that is told to end does not wait for it.
+    // A graceful engine shutdown does not wait for a hung front process either.
     kill(Pid::from_raw(front_pid(&bench).cast_signed()), Signal::SIGSTOP).unwrap();
     bench.engine.stop();
     bench.finish();

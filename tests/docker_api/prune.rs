@@ -1,4 +1,4 @@
-//! What takes room, and how it is given back.
+//! Disk usage reporting and pruning.
 
 use std::io::Read as _;
 use std::process::Stdio;
@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::{TestBench, with_each_client};
 
-/// Longest wait for a container.
+/// Timeout for a container state change.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn disk_usage(bench: &TestBench) -> Value {
@@ -110,7 +110,7 @@ fn prune_removes_only_unused_containers_and_images() {
             "{pruned}"
         );
         assert_eq!(left(), "kept runs");
-        // An image without a name, one that nobody uses, and one that is used.
+        // Three images: one dangling, one tagged but unused, and one in use.
         let rootfs = bench.scratch.join("rootfs.tar").to_string_lossy().into_owned();
         docker.ok(&["import", "--change", "LABEL a=1", &rootfs, "other"]);
         let dangling = docker.ok(&["import", "--change", "LABEL a=2", &rootfs]);
@@ -141,12 +141,12 @@ fn prune_removes_only_unused_containers_and_images() {
 
 #[test]
 fn image_removed_during_save_is_freed_afterwards() {
-    if crate::skip_on_reference("dockerd counts such layers in its own way") {
+    if crate::skip_on_reference("dockerd accounts for such layers differently") {
         return;
     }
     let bench = TestBench::new();
     let size = || disk_usage(&bench)["LayersSize"].as_i64().unwrap();
-    // More than the buffers between the engine and this test hold.
+    // The layer must be larger than the buffers between the engine and this test.
     bench.docker.ok(&[
         "run",
         "--name",

@@ -1,6 +1,6 @@
-//! The daemon under test: Berth's engine, or with `REFERENCE` in the environment the real dockerd, on which the same
-//! assertions must hold. `REFERENCE=dockerd` starts one for each test, `REFERENCE=unix:///path` takes an empty one.
-//! `REFERENCE=cluster` stands for the cluster socket of one host, with all containers on another.
+//! The daemon under test: Berth's engine or, if `REFERENCE` is set, the real dockerd, which must pass the
+//! same assertions. `REFERENCE=dockerd` starts one per test and `REFERENCE=unix:///path` uses an existing
+//! empty one. `REFERENCE=cluster` uses one host's cluster socket, with all containers on a second host.
 
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
@@ -9,12 +9,12 @@ use berth_harness::{Dockerd, Engine, Hosts, Scratch, skip};
 
 use crate::berth;
 
-/// What `REFERENCE` says, if the reference is to be tested.
+/// The value of the `REFERENCE` environment variable, if set and not empty.
 fn reference() -> Option<String> {
     std::env::var("REFERENCE").ok().filter(|value| !value.is_empty())
 }
 
-/// Whether this run tests the reference. A test of what only Berth has returns at once then; it is named and counted.
+/// Returns true and records a skip if this run targets the reference daemon. Berth-only tests then return early.
 pub(crate) fn skip_on_reference(reason: &str) -> bool {
     let is_reference = reference().is_some();
     if is_reference {
@@ -26,11 +26,11 @@ pub(crate) fn skip_on_reference(reason: &str) -> bool {
 /// The daemon that a test talks to.
 #[derive(Debug)]
 pub(crate) enum Daemon {
-    /// Berth's.
+    /// Berth's engine.
     Berth(Engine),
     /// The real dockerd.
     Reference(Dockerd),
-    /// Two hosts; the socket is that of the first, which takes no containers.
+    /// A two-host cluster. Tests use the first host's cluster socket; no containers are scheduled on that host.
     Cluster(Box<Hosts>),
 }
 
@@ -45,10 +45,10 @@ fn start_two_host_cluster() -> Hosts {
 }
 
 impl Daemon {
-    /// Starts the one that is to be tested; `extra` are flags of Berth's.
+    /// Starts the daemon under test; `extra` holds Berth engine flags.
     pub(crate) fn start(scratch: &Scratch, extra: &[&str]) -> Self {
         let Some(value) = reference() else {
-            // With `USERNS` in the environment its containers have users of their own.
+            // Setting `USERNS` runs all containers in user namespaces.
             let userns_flag = std::env::var_os("USERNS").map(|_| "--userns-range=1000000+65536");
             let userns_flag = userns_flag.filter(|_| !extra.contains(&"--userns-range"));
             let extra: Vec<&str> = extra.iter().copied().chain(userns_flag).collect();
@@ -56,7 +56,7 @@ impl Daemon {
         };
         assert!(
             extra.is_empty(),
-            "{extra:?} is Berth's: the test must be skipped on a reference"
+            "{extra:?} are Berth-only flags: the test must be skipped on a reference"
         );
         match value.strip_prefix("unix://") {
             Some(path) => Self::Reference(Dockerd::use_existing(Path::new(path))),
@@ -66,12 +66,13 @@ impl Daemon {
         }
     }
 
-    /// Whether the test has its socket only.
+    /// Whether this is a reference daemon, which tests can access only through its socket.
     pub(crate) fn is_reference(&self) -> bool {
         !matches!(self, Self::Berth(_))
     }
 
-    /// Whether a part of a test must be left out on the reference, for a reason that is told and counted.
+    /// Whether to skip part of a test because the reference daemon behaves differently. The reason is logged
+    /// and counted.
     pub(crate) fn differs(&self, reason: &str) -> bool {
         self.is_reference() && skip_on_reference(reason)
     }
@@ -88,7 +89,7 @@ impl Daemon {
         format!("unix://{}", self.socket().display())
     }
 
-    /// Ends the engine; fails when anything of it is left. The reference is only cleared.
+    /// Tears down the engine and fails if any resource leaked. A reference dockerd is only emptied.
     pub(crate) fn finish(&mut self) {
         match self {
             Self::Berth(engine) => {
@@ -101,7 +102,7 @@ impl Daemon {
     }
 }
 
-/// Only Berth's own tests ask for more than the socket.
+/// Panic message for a test that needs the Berth engine process but runs against a reference daemon.
 const BERTH_ONLY_MESSAGE: &str = "the test is about Berth's process: it must be skipped on a reference";
 
 impl Deref for Daemon {

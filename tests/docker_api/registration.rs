@@ -1,4 +1,4 @@
-//! A container is found by a look-up of its name, at its present address, for as long as it runs.
+//! Service registration: while a container runs, looking up its name returns its current address.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::{TestBench, berth, skip_on_reference};
 
-/// Seconds a key lives without its engine, in these tests.
+/// TTL of registration keys in these tests, in seconds.
 const TTL: &str = "3";
 
 pub(crate) fn lookup(store: &Store, path: &str) -> Option<Value> {
@@ -24,7 +24,7 @@ pub(crate) fn lookup(store: &Store, path: &str) -> Option<Value> {
     (response.status == 200).then(|| response.json())
 }
 
-/// The value and TTL of the only key below a service.
+/// Returns the key, value and TTL of a service's only registration.
 fn only_key(store: &Store, name: &str) -> Option<(String, String, i64)> {
     let found = lookup(store, &format!("/services/{name}"))?;
     let nodes = found["node"]["nodes"].as_array()?.clone();
@@ -47,7 +47,7 @@ fn wait_for_value(store: &Store, value: &str) {
 }
 
 fn wait_for_deregistration(store: &Store, timeout: Duration) {
-    until("the end of the key", timeout, || {
+    until("the key to be removed", timeout, || {
         web_registration(store).is_none().then_some(())
     });
 }
@@ -66,14 +66,14 @@ pub(crate) fn start(scratch: &Scratch) -> (Store, TestBench) {
     (store, bench)
 }
 
-/// One more engine that registers in the store.
+/// Starts another engine that registers its containers in the store.
 pub(crate) fn start_registering_engine(store: &Store, extra: &[&str]) -> TestBench {
     let url = store.url();
     let flags = [&["--store", &url, "--ttl", TTL], extra].concat();
     TestBench::start(&flags, |clients| clients.into_iter().next().unwrap())
 }
 
-/// The last parts of all keys below the service, with their values.
+/// Returns all keys under `/services/web/`, without that prefix, and their values.
 fn instances(store: &Store) -> Vec<(String, String)> {
     let found = lookup(store, "/services/web").unwrap_or_default();
     let nodes = found["node"]["nodes"].as_array().cloned().unwrap_or_default();
@@ -103,7 +103,8 @@ fn store_index(store: &Store) -> u64 {
     response.header("x-etcd-index").unwrap().parse().unwrap()
 }
 
-/// The values that a watcher of the service's key has seen since an index, up to this one; nothing where it was gone.
+/// Watches the service's key from `index` until its value is `last`. Returns every value seen, with `None`
+/// for a deletion.
 fn watched_values_since(store: &Store, mut index: u64, last: &str) -> Vec<Option<String>> {
     let mut values: Vec<Option<String>> = Vec::new();
     while values.last().is_none_or(|value| value.as_deref() != Some(last)) {
@@ -152,10 +153,10 @@ fn running_engine_refreshes_registration_ttl() {
         .ok(&["run", "-d", "--name", "web", "-p", "80", "app", "sleep", "1000"]);
     let value = format!("{}:80", bench.address("web"));
     wait_for_value(&store, &value);
-    // A key with twice the time to live is the clock: when it ends, the refreshed one must still be there.
+    // Use a key with twice the TTL as a timer: when it expires, the refreshed registration must still exist.
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
     request(store.address(), "PUT", "/v2/keys/clock", &form, b"ttl=7").unwrap();
-    until("the end of the clock key", Duration::from_secs(12), || {
+    until("the timer key to expire", Duration::from_secs(12), || {
         lookup(&store, "/clock").is_none().then_some(())
     });
     assert_eq!(only_key(&store, "web").unwrap().1, value);
@@ -244,11 +245,11 @@ fn engine_removes_only_its_own_stale_keys() {
     });
     assert!(
         lookup(&store, "/services/web/99-tcp").is_some(),
-        "somebody else's key below the same service"
+        "a foreign key under the same service"
     );
     assert!(
         lookup(&store, "/services/other/80-tcp").is_some(),
-        "somebody else's service"
+        "a foreign service"
     );
     bench.finish();
 }
@@ -297,7 +298,7 @@ fn container_restart_updates_key_without_deleting_it() {
     for by_policy in [false, true] {
         let (before, address) = (store_index(&store), bench.address("web"));
         if by_policy {
-            // Whatever ends it but a wish of ours.
+            // Kill the process directly rather than through the API, so that the restart policy applies.
             let pid = docker.inspect("web", "/State/Pid");
             kill(Pid::from_raw(pid.parse().unwrap()), Signal::SIGKILL).unwrap();
         } else {
@@ -346,7 +347,7 @@ fn instances_on_two_hosts_share_a_name() {
     one.docker.ok(&["start", "web"]);
     let first = format!("{}:80", one.address("web"));
     wait_instances(&store, &[("80-tcp", &second), (&suffixed_key_one, &first)]);
-    // As if its host were gone.
+    // Simulate the loss of the second host.
     two.engine.kill();
     wait_instances(&store, &[("80-tcp", &first)]);
     two.engine.restart();

@@ -1,4 +1,5 @@
-//! A container with a check is found only while that succeeds, whoever asked for the check and by whatever means.
+//! A container with a health check is registered only while the check passes, whether it was set by a label,
+//! a variable or Docker's health check.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use crate::{TestBench, skip_on_reference};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A check, and what makes the container well and ill.
+/// A health check configuration, with the commands that make it pass and fail.
 struct HealthCheckCase {
     name: &'static str,
     flags: &'static [&'static str],
@@ -36,7 +37,7 @@ const CASES: [HealthCheckCase; 6] = [
         make_healthy: "touch /well",
         make_unhealthy: "busybox rm /well",
     },
-    // Its silence makes it ill.
+    // A TTL check fails when the container stops touching the file.
     HealthCheckCase {
         name: "ttl",
         flags: &["-l", "berth.check.ttl=3s/alive"],
@@ -49,7 +50,7 @@ const CASES: [HealthCheckCase; 6] = [
         make_healthy: "httpd -p 80 -h /www",
         make_unhealthy: "busybox killall httpd",
     },
-    // The address and the port are there for the script; the image's own check has to succeed, too.
+    // The script gets `SERVICE_IP` and `SERVICE_PORT`. The Docker health check must pass too.
     HealthCheckCase {
         name: "both",
         flags: &[
@@ -64,7 +65,7 @@ const CASES: [HealthCheckCase; 6] = [
 ];
 
 fn wait_for_registration(bench: &TestBench, store: &Store, name: &str, expected: bool) {
-    until(&format!("{name} found: {expected}"), TIMEOUT, || {
+    until(&format!("{name} registered: {expected}"), TIMEOUT, || {
         let found = lookup(store, &format!("/services/{name}/80-tcp")).is_some();
         (found == expected).then_some(())
     });
@@ -96,10 +97,10 @@ fn only_healthy_containers_are_registered() {
         ]
         .concat());
     }
-    // A look at each has failed; none has been found for it.
+    // After its first failed probe, no container may be registered.
     for name in CASES.iter().map(|case| case.name) {
         let log = ["inspect", "-f", "{{len .State.Health.Log}}", name];
-        until("the first look", TIMEOUT, || {
+        until("the first probe", TIMEOUT, || {
             (docker.ok(&log) != "0").then_some(())
         });
         assert_eq!(lookup(&store, &format!("/services/{name}")), None, "{name}");
@@ -140,18 +141,18 @@ fn invalid_check_labels_are_rejected_by_name() {
         ),
         (
             "berth.drain=soon",
-            "invalid berth.drain: \"soon\": it is a length of time",
+            "invalid berth.drain: \"soon\": expected a duration",
         ),
         (
             "berth.drain=11m",
-            "invalid berth.drain: \"11m\": it is a length of time",
+            "invalid berth.drain: \"11m\": expected a duration",
         ),
     ] {
         let refused = bench.docker.run(&["create", "-l", label, "app", "true"]);
         assert_ne!(refused.code, 0, "{label}");
         assert!(refused.stderr.contains(expected), "{}", refused.stderr);
     }
-    // An image of somebody else is not ours to refuse.
+    // An invalid variable may come from a third-party image, so it is logged rather than rejected.
     let variable = "SERVICE_CHECK_INTERVAL=often";
     bench.docker.ok(&[
         "run", "-d", "--name", "web", "--expose", "80", "-e", variable, "app", "sleep", "1000",

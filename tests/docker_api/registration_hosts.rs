@@ -1,4 +1,5 @@
-//! Two hosts with one subnet: a name leads to the container that has it, or nowhere, and never to a stranger with its address.
+//! Two hosts with the same bridge subnet: a name resolves to the right container or not at all, never to an
+//! unrelated container with the same IP address.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
@@ -10,7 +11,7 @@ use crate::{TestBench, berth, skip_on_reference};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What a container gets at `http://NAME/who`.
+/// Fetches `http://NAME/who` from a new container.
 fn fetch(bench: &TestBench, flags: &[&str], name: &str) -> CommandOutput {
     let url = format!("http://{name}/who");
     let args = [&["run", "--rm"], flags, &["app", "wget", "-q", "-O", "-", &url]];
@@ -61,7 +62,7 @@ impl TwoHostFixture {
         }
     }
 
-    /// What berth says on a host about the service `db`.
+    /// Runs `berth <subcommand> db` on the given host.
     fn query_service(&self, host: u8, subcommand: &str) -> CommandOutput {
         let url = self.store.url();
         self.lan
@@ -79,7 +80,7 @@ impl TwoHostFixture {
 impl Drop for TwoHostFixture {
     fn drop(&mut self) {
         for (host, engine) in (0..).zip(self.engines.drain(..)) {
-            // An engine is removed where it runs. One that cannot be removed must not keep the others.
+            // Tear down each engine in its own network namespace. One failure must not prevent the other teardowns.
             let removed = catch_unwind(AssertUnwindSafe(|| self.lan.on_host(host, || drop(engine))));
             drop(removed);
         }
@@ -99,7 +100,7 @@ fn bridge_address_is_resolved_only_on_its_own_host() {
     serve(remote, "db", &["--expose", "80"], "there");
     let address = local.address("other");
     assert_eq!(address, remote.address("db"));
-    let output = until("a word about the service", TIMEOUT, || {
+    let output = until("berth why to explain the service", TIMEOUT, || {
         let output = fixture.query_service(0, "why");
         output.stdout.contains("publish the port there").then_some(output)
     });
@@ -112,8 +113,8 @@ fn bridge_address_is_resolved_only_on_its_own_host() {
         missing.stderr
     );
     assert_eq!(fixture.query_service(1, "lookup").ok(), format!("{address}:80"));
-    // The resolver of containers hears of the service at its own time.
-    until("the log to say so", TIMEOUT, || {
+    // The containers' DNS resolver learns about the service asynchronously.
+    until("the unreachable service to be logged", TIMEOUT, || {
         assert_eq!(fetch(local, &[], "db.berth").stdout, "");
         local
             .engine
@@ -123,7 +124,7 @@ fn bridge_address_is_resolved_only_on_its_own_host() {
     });
     assert_eq!(fetch(local, &["--link", "db:db"], "db").stdout, "");
     assert_eq!(fetch(remote, &[], "db.berth").ok(), "there");
-    // One of this host is found among those of others.
+    // A local instance is resolved even when other hosts have unreachable ones.
     serve(local, "db", &["--expose", "80"], "here");
     assert_eq!(fetch(local, &[], "db.berth").ok(), "here");
     assert_eq!(

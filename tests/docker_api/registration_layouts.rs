@@ -1,4 +1,4 @@
-//! Containers are written as other programs read them: `--registry-layout`.
+//! `--registry-layout`: registrations are written in the key layouts that other tools read.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::{berth, skip_on_reference};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The keys below a directory; their values are documents in some layouts.
+/// Returns the keys under a directory. In some layouts the values are JSON.
 fn entries(store: &Store, directory: &str) -> Vec<(String, Value)> {
     let found = lookup(store, directory).unwrap_or_default();
     let value = |text: String| serde_json::from_str(&text).unwrap_or(Value::String(text));
@@ -25,7 +25,7 @@ fn wait_for_entries(store: &Store, directory: &str, expected: &[(String, Value)]
     });
 }
 
-/// The keys of the container `one` below each directory.
+/// The expected keys for the container `one` under each layout's directory.
 fn expected_entries(id: &str, address: &str, note: &str) -> [(&'static str, Vec<(String, Value)>); 3] {
     let host = nix::unistd::gethostname().unwrap().into_string().unwrap();
     let document = json!({
@@ -55,7 +55,7 @@ fn each_registry_layout_writes_its_keys() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     let mut bench = start_registering_engine(&store, &["--registry-layout", "json,skydns,registrator"]);
-    // Longer than a request's first line, when it is escaped.
+    // Once percent-encoded, this value is too long for an HTTP request line.
     let long = "%".repeat(3000);
     let id = bench.docker.ok(&[
         "run",

@@ -1,4 +1,4 @@
-//! All keys of an engine hang on one lease, and other stores than Berth's are written to key by key.
+//! All of an engine's registration keys share one lease. In stores other than Berth, each key has its own TTL.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ fn run(bench: &TestBench, name: &str) -> (String, String) {
     (id[..12].to_owned(), format!("{}:80", bench.address(name)))
 }
 
-/// Waits until these are all keys of the service `web`.
+/// Waits until the service `web` has exactly these keys.
 fn wait_for_web_keys(store: &Store, expected: &[(String, &str)]) {
     let expected: Vec<(String, String)> = expected
         .iter()
@@ -42,7 +42,7 @@ fn host_returning_after_lease_expiry_registers_alongside_its_replacement() {
     let (id, first) = run(&late, "web");
     wait_for_web_keys(&store, &[("80-tcp".to_owned(), &first)]);
     let engine = Pid::from_raw(i32::try_from(late.engine.id()).unwrap());
-    // As a host that stands still for longer than its keys live.
+    // Simulate a host that stalls for longer than the TTL.
     kill(engine, Signal::SIGSTOP).unwrap();
     wait_for_web_keys(&store, &[]);
     let replacement = start_registering_engine(&store, &[]);
@@ -86,7 +86,7 @@ fn registration_in_etcd_uses_per_key_ttls() {
     assert!((1..=3).contains(&ttl), "{ttl}");
     assert_eq!(get("/_berth"), None);
     assert_eq!(get("/services/_instances"), None);
-    // The next engine knows the keys, and the key follows the container.
+    // The restarted engine adopts the existing keys and keeps them up to date.
     bench.engine.kill();
     bench.engine.restart();
     bench.docker.ok(&["restart", "-t", "0", "web"]);

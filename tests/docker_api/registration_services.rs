@@ -1,4 +1,4 @@
-//! Containers are found under the names of their services, which users write.
+//! Containers are registered under user-defined service names.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::{TestBench, berth, skip_on_reference};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// All keys below the node with their values, sorted.
+/// Returns all keys under a v2 node with their values, sorted.
 pub(crate) fn keys(node: &Value) -> Vec<(String, String)> {
     let text = |name: &str| Some(node[name].as_str()?.to_owned());
     let own = text("key").zip(text("value"));
@@ -18,7 +18,7 @@ pub(crate) fn keys(node: &Value) -> Vec<(String, String)> {
     own.into_iter().chain(descendants).collect()
 }
 
-/// Waits until these are all keys below `/services`.
+/// Waits until `/services` contains exactly these keys.
 fn wait_keys(store: &Store, expected: &[(String, String)]) {
     let mut expected = expected.to_vec();
     expected.sort();
@@ -28,7 +28,7 @@ fn wait_keys(store: &Store, expected: &[(String, String)]) {
     });
 }
 
-/// Runs a container with a port, and returns its short id and where it answers.
+/// Runs a container that exposes port 80 and returns its short ID and address.
 fn run(bench: &TestBench, name: &str, flags: &[&str]) -> (String, String) {
     let args = [
         &["run", "-d", "--name", name, "--expose", "80"],
@@ -39,7 +39,7 @@ fn run(bench: &TestBench, name: &str, flags: &[&str]) -> (String, String) {
     (id[..12].to_owned(), format!("{}:80", bench.address(name)))
 }
 
-/// Waits until `berth lookup` prints these.
+/// Waits until `berth lookup` prints these addresses.
 fn wait_lookup(store: &Store, name: &str, addresses: &[&str]) {
     let expected = addresses.join("\n");
     until(&format!("{name} at {expected}"), TIMEOUT, || {
@@ -74,7 +74,7 @@ fn containers_are_registered_under_their_service_name() {
     wait_lookup(&store, "api", &[&one, &two]);
     bench.docker.ok(&["stop", "-t", "0", "one"]);
     wait_keys(&store, &[key("api/80-tcp", &two), key("two/80-tcp", &two)]);
-    // The name of the service is the container's own.
+    // A service name equal to the container name yields a single key.
     bench.docker.ok(&["rm", "-f", "two"]);
     let (_, same) = run(&bench, "api", &["-l", "berth.service=api"]);
     wait_keys(&store, &[key("api/80-tcp", &same)]);
@@ -102,7 +102,7 @@ fn compose_project_tag_distinguishes_same_named_services() {
         assert_eq!(berth().run(&args).ok(), address);
         let host = address.trim_end_matches(":80");
         let name = format!("{project}.db.berth");
-        // The resolver hears of the container at its own time.
+        // The DNS resolver learns about the container asynchronously.
         until(&format!("{name} at {host}"), TIMEOUT, || {
             let args = ["exec", "shop-db-1", "busybox", "ping", "-c", "1", &name];
             bench.docker.run(&args).stdout.contains(host).then_some(())
@@ -136,7 +136,7 @@ fn service_names_cannot_escape_their_key_prefix() {
         ],
     );
     let warning_count = || bench.engine.log().matches("../config").count();
-    until("a word about the name", TIMEOUT, || {
+    until("the invalid name to be logged", TIMEOUT, || {
         (warning_count() > 0).then_some(())
     });
     bench.docker.ok(&["restart", "-t", "0", "one"]);

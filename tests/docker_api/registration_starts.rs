@@ -1,4 +1,4 @@
-//! From a start on a container is found; one that ends again and again is not.
+//! A container is registered by the time its start returns; a crash-looping container is not registered.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use crate::{TestBench, berth, skip_on_reference};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long a start waits for the store at most. On a machine that is very busy that may be over before.
+/// Maximum time a start waits for the registration. On a very busy machine it may time out.
 const REGISTRATION_TIMEOUT: Duration = Duration::from_millis(500);
 
 fn run(bench: &TestBench, name: &str, args: &[&str]) {
@@ -44,11 +44,15 @@ fn container_is_registered_when_start_returns() {
     assert_registered_after("one", &|| drop(bench.docker.ok(&["restart", "-t", "0", "one"])));
     bench.docker.ok(&["pause", "two"]);
     assert_registered_after("two", &|| drop(bench.docker.ok(&["unpause", "two"])));
-    // What ends at once is not waited for, and neither is a store that is known to be away.
+    // A start does not wait if the container exits immediately or the store is known to be unavailable.
     run(&bench, "short", &["app", "true"]);
     store.kill();
-    until("a word about the store", TIMEOUT, || {
-        bench.engine.log().contains("the store is away").then_some(())
+    until("the store outage to be logged", TIMEOUT, || {
+        bench
+            .engine
+            .log()
+            .contains("the store is unreachable")
+            .then_some(())
     });
     run(&bench, "four", &["app", "sleep", "1000"]);
     bench.remove_all_containers();
@@ -68,10 +72,10 @@ fn crash_looping_container_is_not_registered() {
         let args = ["--endpoints", &store.url(), "--host", &host, "why", "web"];
         berth().run(&args).stdout
     };
-    until("an end of the changes", TIMEOUT, || {
+    until("the crash loop to be detected", TIMEOUT, || {
         why().contains("it ended 5 times within a minute").then_some(())
     });
-    // From here on nothing is written about it, whatever becomes of it.
+    // Further restarts must not cause any more writes to the store.
     let modified_index = || {
         let found = lookup(&store, "/services/_instances/web");
         found.and_then(|found| found["node"]["nodes"][0]["modifiedIndex"].as_u64())
@@ -132,7 +136,7 @@ fn container_sharing_a_network_namespace_is_registered() {
         });
     };
     wait(Some(format!("{}:9100", bench.address("web"))));
-    // The next run of the other one has another network.
+    // Restarting `web` gives it a new network namespace, which `metrics` does not share.
     docker.ok(&["restart", "-t", "0", "web"]);
     wait(None);
     docker.ok(&["restart", "-t", "0", "metrics"]);

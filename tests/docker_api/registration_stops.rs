@@ -1,4 +1,4 @@
-//! The order at a stop: out of the registrations, then the time for connections, then the signal.
+//! Stop order: deregister the container, drain its connections, then send the signal.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -14,10 +14,10 @@ use crate::{TestBench, skip_on_reference};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What the log says of a stop that does not wait for the store any longer.
-const DEREGISTRATION_TIMEOUT_LOG: &str = "stopping before its keys are known to be gone";
+/// Logged when a stop times out waiting for deregistration.
+const DEREGISTRATION_TIMEOUT_LOG: &str = "stopping before deregistration is confirmed";
 
-/// A server that says by its exit code that it was asked to end.
+/// An HTTP server that exits with code 7 on SIGTERM.
 const SERVER_SCRIPT: &str = "trap 'exit 7' TERM; httpd -p 80 -h /www; while :; do sleep 0.1; done";
 
 fn serve(bench: &TestBench, store: &Store, flags: &[&str]) {
@@ -55,10 +55,14 @@ fn open_connections_drain_before_the_stop_signal() {
     connection.set_read_timeout(Some(TIMEOUT)).unwrap();
     for stop in ["stop", "restart"] {
         let mut stopped = spawn_docker(&bench, &[stop, "-t", "5", "web"]);
-        until("the end of the key", TIMEOUT, || {
+        until("the key to be removed", TIMEOUT, || {
             (!is_registered(&store)).then_some(())
         });
-        assert_eq!(state(&bench), "true 0", "it runs on for who is connected");
+        assert_eq!(
+            state(&bench),
+            "true 0",
+            "the container keeps running while a client is connected"
+        );
         connection.write_all(b"GET /index.html HTTP/1.0\r\n\r\n").unwrap();
         let mut page = String::new();
         connection.read_to_string(&mut page).unwrap();
@@ -66,7 +70,7 @@ fn open_connections_drain_before_the_stop_signal() {
         drop(connection);
         assert!(
             stopped.wait().unwrap().success(),
-            "long before its ten minutes are over"
+            "the stop returns well before the drain timeout"
         );
         if stop == "stop" {
             assert_eq!(state(&bench), "false 7");
@@ -77,9 +81,9 @@ fn open_connections_drain_before_the_stop_signal() {
         connection = until("a connection", TIMEOUT, || TcpStream::connect(&address).ok());
         connection.set_read_timeout(Some(TIMEOUT)).unwrap();
     }
-    // Whoever does not want to wait kills it.
+    // `docker kill` cuts the drain short.
     let mut stopped = spawn_docker(&bench, &["stop", "web"]);
-    until("the end of the key", TIMEOUT, || {
+    until("the key to be removed", TIMEOUT, || {
         (!is_registered(&store)).then_some(())
     });
     bench.docker.ok(&["kill", "web"]);
@@ -96,7 +100,7 @@ fn container_is_deregistered_before_the_stop_signal() {
     }
     let scratch = Scratch::new();
     let (store, bench) = start(&scratch);
-    // It lives on after the signal, so whoever looks then sees what there was.
+    // The container survives SIGTERM, so the test can check the store as it was when the signal arrived.
     let script = "trap 'touch /asked' TERM; while :; do sleep 0.1; done";
     let line = [
         "run", "-d", "--name", "web", "--expose", "80", "app", "sh", "-c", script,
@@ -108,7 +112,7 @@ fn container_is_deregistered_before_the_stop_signal() {
         let signalled = bench.docker.run(&["exec", "web", "ls", "/asked"]);
         (signalled.code == 0).then_some(())
     });
-    // On a machine that is very busy the wait for the announcer may be over before.
+    // On a very busy machine the wait for the announcer may time out first.
     assert!(!is_registered(&store) || bench.engine.log().contains(DEREGISTRATION_TIMEOUT_LOG));
     bench.docker.ok(&["kill", "web"]);
     stopped.wait().unwrap();
@@ -130,7 +134,7 @@ fn hung_store_does_not_block_stop() {
     assert_eq!(stopped.code, 0, "{}", stopped.stderr);
     assert!(bench.engine.log().contains(DEREGISTRATION_TIMEOUT_LOG));
     assert_eq!(state(&bench), "false 7");
-    until("the end of the key", TIMEOUT, || {
+    until("the key to be removed", TIMEOUT, || {
         (!is_registered(&store)).then_some(())
     });
     bench.finish();

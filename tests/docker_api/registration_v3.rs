@@ -1,7 +1,7 @@
-//! CoreDNS and traefik 2 and 3 find containers in the keyspace of v3.
+//! CoreDNS and Traefik 2 and 3 discover containers in the v3 keyspace.
 //!
-//! Debian has neither. The lookup of CoreDNS's etcd plugin is replayed; `BERTH_COREDNS=/path` and `BERTH_TRAEFIK=/path` run the real
-//! programs too.
+//! Debian packages neither, so the test replays the lookup of CoreDNS's etcd plugin. Set
+//! `BERTH_COREDNS=/path` and `BERTH_TRAEFIK=/path` to also run the real programs.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -26,7 +26,7 @@ fn post(store: &Store, path: &str, body: &Value) -> Value {
     response.json()
 }
 
-/// The keys below a directory, each with its value and its lease.
+/// Returns the v3 keys under a prefix, each with its value and lease.
 fn range_prefix(store: &Store, directory: &str) -> Vec<(String, String, Value)> {
     let [key, end] = ['/', '0'].map(|last| STANDARD.encode(format!("{directory}{last}")));
     let response = post(store, "/v3/kv/range", &json!({"key": key, "range_end": end}));
@@ -36,7 +36,8 @@ fn range_prefix(store: &Store, directory: &str) -> Vec<(String, String, Value)> 
         .collect()
 }
 
-/// As CoreDNS answers: it lists the name's labels backwards below `/skydns`, and asks each record's lease for its time to live.
+/// Resolves a name as CoreDNS does: reads the reversed labels as a prefix under `/skydns`, then queries each
+/// record's lease TTL.
 fn coredns_lookup(store: &Store, name: &str) -> Vec<Value> {
     let labels: Vec<&str> = name.split('.').rev().collect();
     let found = range_prefix(store, &format!("/skydns/{}", labels.join("/")));
@@ -48,7 +49,7 @@ fn coredns_lookup(store: &Store, name: &str) -> Vec<Value> {
     found.into_iter().map(record).collect()
 }
 
-/// Starts a container of the service `web` that answers with its own name, and returns its short id.
+/// Starts a container of the service `web` that responds with its own name, and returns its short ID.
 fn serve(bench: &TestBench, name: &str) -> String {
     let script = format!("mkdir -p /pages; echo {name} > /pages/index.html; exec httpd -f -p 80 -h /pages");
     let rule = format!("SERVICE_TRAEFIK_RULE={TRAEFIK_RULE}");
@@ -68,11 +69,11 @@ fn serve(bench: &TestBench, name: &str) -> String {
     id[..12].to_owned()
 }
 
-/// The program that a variable names.
+/// Returns a command for the program whose path is in the environment variable, or records a skip.
 fn command_from_env(variable: &str) -> Option<Command> {
     let Some(program) = std::env::var_os(variable) else {
         berth_harness::skip(&format!(
-            "the part with the real program, since {variable} names none"
+            "the part with the real program, since {variable} is not set"
         ));
         return None;
     };
@@ -81,7 +82,7 @@ fn command_from_env(variable: &str) -> Option<Command> {
     Some(command)
 }
 
-/// A real CoreDNS that asks the store, if one is named.
+/// A real CoreDNS backed by the store, if `BERTH_COREDNS` is set.
 struct CoreDns(Option<(Process, u16)>);
 
 impl CoreDns {
@@ -98,7 +99,7 @@ impl CoreDns {
         }))
     }
 
-    /// Waits until the name has the addresses of these records, and as many of the type SRV.
+    /// Waits until the name resolves to these records' addresses and has as many SRV records.
     fn wait_for_records(&self, name: &str, records: &[Value]) {
         let Some((_, port)) = &self.0 else {
             return;
@@ -126,7 +127,7 @@ impl CoreDns {
     }
 }
 
-/// A real traefik that follows the store, if one is named.
+/// A real Traefik that watches the store, if `BERTH_TRAEFIK` is set.
 struct Traefik(Option<(Process, SocketAddr)>);
 
 impl Traefik {
@@ -149,7 +150,7 @@ impl Traefik {
         )))
     }
 
-    /// Waits until a few requests in a row get these answers, and no others.
+    /// Waits until several consecutive requests return exactly this set of responses.
     fn expect_responses(&self, expected: &[&str]) {
         let Some((_, address)) = &self.0 else {
             return;

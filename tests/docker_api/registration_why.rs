@@ -1,4 +1,4 @@
-//! `berth why` about containers of a real engine.
+//! `berth why` for containers on a real engine.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::{TestBench, berth, skip_on_reference};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Waits until `berth why` says this about a name.
+/// Waits until the output of `berth why NAME` contains the expected text.
 fn wait_why(store: &Store, bench: &TestBench, name: &str, expected: &str) {
     let mut output = String::new();
     until(&format!("{expected:?} about {name}"), TIMEOUT, || {

@@ -1,4 +1,4 @@
-//! Images from registries and to them, by the stock clients and by `berth` itself.
+//! Pulling and pushing images with the stock Docker clients and with `berth`.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -11,10 +11,10 @@ use berth_harness::{
 
 use crate::{TestBench, berth, skip_on_reference, with_each_client};
 
-/// Longest a command with a transfer may take.
+/// Timeout for a command that transfers an image.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Runs `berth` on an engine, with a home of its own.
+/// Runs `berth` against the test engine with a separate `HOME`.
 pub(crate) fn run_berth(bench: &TestBench, arguments: &[&str]) -> CommandOutput {
     let mut command = berth().command(arguments);
     let home = bench.scratch.join("home");
@@ -22,7 +22,7 @@ pub(crate) fn run_berth(bench: &TestBench, arguments: &[&str]) -> CommandOutput 
     run(command.stdin(Stdio::null()), TIMEOUT)
 }
 
-/// The image `app` under a name of a registry.
+/// Tags the `app` image for a registry and returns the full reference.
 fn tag_for_registry(bench: &TestBench, registry: &str, name: &str) -> String {
     let full = format!("{registry}/{name}");
     bench.docker.ok(&["tag", "app", &full]);
@@ -33,14 +33,14 @@ fn image_id(docker: &DockerCli, image: &str) -> String {
     docker.ok(&["image", "inspect", "--format", "{{.Id}}", image])
 }
 
-/// Takes an image away, with all that only it has.
+/// Removes an image and its `app` tag, along with its unshared layers.
 fn remove_image(docker: &DockerCli, image: &str) {
     docker.ok(&["rmi", "-f", "app", image]);
 }
 
 #[test]
 fn push_and_pull_round_trip() {
-    if skip_on_reference("dockerd makes another manifest") {
+    if skip_on_reference("dockerd produces a different manifest") {
         return;
     }
     with_each_client(&[], |bench| {
@@ -74,7 +74,7 @@ fn push_and_pull_round_trip() {
             "hello from the container"
         );
         docker.ok(&["rmi", &name]);
-        // `run` fetches what is missing, by a digest too.
+        // `run` pulls a missing image, also when it is referenced by digest.
         assert_eq!(docker.ok(&["run", "--rm", &by_digest, "echo", "here"]), "here");
         docker.ok(&["rmi", &by_digest]);
         docker
@@ -101,7 +101,7 @@ fn push_and_pull_round_trip() {
 
 #[test]
 fn berth_cli_pushes_pulls_and_auto_pulls_on_run() {
-    if skip_on_reference("it is about berth's own commands") {
+    if skip_on_reference("the berth CLI") {
         return;
     }
     let bench = TestBench::new();
@@ -153,7 +153,7 @@ fn push_of_loaded_image_mounts_layers_from_tagged_repository() {
 
 #[test]
 fn push_requests_one_token_per_scope() {
-    if skip_on_reference("docker asks for other tokens") {
+    if skip_on_reference("docker requests different tokens") {
         return;
     }
     let bench = TestBench::new();
@@ -170,7 +170,7 @@ fn push_requests_one_token_per_scope() {
         requests.filter(|line| line.contains(" /token")).count()
     };
     assert_eq!(push_and_count_tokens("one/app:1"), 1);
-    // To take the layer from the other repository is another thing; to go on here is not.
+    // The cross-repository mount needs a second token; the rest of the push reuses the first.
     assert_eq!(push_and_count_tokens("two/app:1"), 2);
     drop(registry);
     bench.finish();
@@ -178,7 +178,7 @@ fn push_requests_one_token_per_scope() {
 
 #[test]
 fn token_authenticated_registry_requires_login() {
-    if skip_on_reference("dockerd keeps other words for it") {
+    if skip_on_reference("dockerd uses different error messages") {
         return;
     }
     let bench = TestBench::new();
@@ -207,7 +207,7 @@ fn token_authenticated_registry_requires_login() {
     run_berth(&bench, &["push", &name]).ok();
     remove_image(&bench.docker, &name);
     run_berth(&bench, &["pull", &name]).ok();
-    // What was said to the gate went nowhere else, neither with what was brought nor with what was fetched.
+    // Both uploads and downloads followed redirects, without leaking the registry credentials to the target.
     let requests = gate.requests();
     for elsewhere in ["PUT /elsewhere/", "GET /elsewhere/"] {
         assert!(
@@ -215,7 +215,7 @@ fn token_authenticated_registry_requires_login() {
             "{requests:?}"
         );
     }
-    // docker's client takes the same login.
+    // The Docker CLI can use the credentials saved by `berth login`.
     let docker_config = bench.scratch.join("home/.docker");
     let mut command = bench.docker.command(&["pull", &name]);
     remove_image_if_present(&bench.docker, &name);
@@ -231,7 +231,7 @@ fn token_authenticated_registry_requires_login() {
         ..ProxyRules::default()
     });
     run_berth(&bench, &["pull", &name])
-        .assert_fails("You have reached your pull rate limit. (who is logged in may pull more");
+        .assert_fails("You have reached your pull rate limit. (log in for a higher pull limit");
     drop(registry);
     bench.finish();
 }
@@ -240,7 +240,8 @@ fn remove_image_if_present(docker: &DockerCli, image: &str) {
     docker.run(&["rmi", "-f", image]);
 }
 
-/// A Berth with an `/etc` of its own, in which a name stands for this host: it is verified as any other.
+/// Wraps `berth` with a private `/etc` in which `name` resolves to loopback, so its certificate is verified
+/// like a remote host's.
 fn berth_with_hosts_entry(scratch: &Scratch, name: &str) -> Berth {
     use std::os::unix::fs::PermissionsExt as _;
     let (etc, program) = (scratch.join("etc"), scratch.join("berth-with-etc"));
@@ -258,7 +259,7 @@ fn berth_with_hosts_entry(scratch: &Scratch, name: &str) -> Berth {
 
 #[test]
 fn registry_with_private_ca_is_trusted_via_certs_d() {
-    if skip_on_reference("dockerd is not started with hosts of its own") {
+    if skip_on_reference("dockerd is not started with a private /etc/hosts") {
         return;
     }
     let scratch = Scratch::new();
@@ -283,10 +284,10 @@ fn registry_with_private_ca_is_trusted_via_certs_d() {
     bench.finish();
 }
 
-/// Who may only push is not told what the registry has.
+/// A push-only account may not be allowed to check which blobs the registry has.
 #[test]
 fn push_continues_when_blob_existence_checks_fail() {
-    if skip_on_reference("dockerd tries for a minute") {
+    if skip_on_reference("dockerd retries for a minute") {
         return;
     }
     let bench = TestBench::new();
@@ -306,10 +307,10 @@ fn push_continues_when_blob_existence_checks_fail() {
     bench.finish();
 }
 
-/// Where the layers are, anybody may have them who knows their digests.
+/// The redirect target is plain HTTP storage that serves layers to anyone who knows their digests.
 #[test]
 fn tls_registry_can_redirect_blobs_to_plain_http() {
-    if skip_on_reference("dockerd is not started with hosts of its own") {
+    if skip_on_reference("dockerd is not started with a private /etc/hosts") {
         return;
     }
     let scratch = Scratch::new();
@@ -350,7 +351,7 @@ fn tls_registry_can_redirect_blobs_to_plain_http() {
     bench.finish();
 }
 
-/// An image that takes a while, behind a gate.
+/// A large image in a registry behind a fault-injecting proxy.
 struct LargeImage {
     registry: Registry,
     gate: RegistryProxy,
@@ -359,13 +360,13 @@ struct LargeImage {
 }
 
 impl LargeImage {
-    /// Pushes it, and forgets it here.
+    /// Creates and pushes the image, then removes the local copy.
     fn new(bench: &TestBench) -> Self {
         let registry = Registry::start(&bench.scratch);
         let gate = RegistryProxy::open(registry.address(), ProxyRules::default());
         let dir = bench.scratch.join("large");
         std::fs::create_dir_all(&dir).unwrap();
-        // What cannot be compressed.
+        // Incompressible data.
         let noise = dir.join("noise");
         let mut command = Command::new("dd");
         command.args(["if=/dev/urandom", "bs=1M", "count=24"]);
@@ -397,13 +398,13 @@ impl LargeImage {
         drop(self.gate.requests());
     }
 
-    /// How often a blob was asked for from its middle on.
+    /// Counts the blob requests that resumed with a `Range` header.
     fn resumed_requests(&self) -> usize {
         let requests = self.gate.requests().into_iter();
         requests.filter(|line| line.contains(" bytes=")).count()
     }
 
-    /// It is there as it was; it goes again.
+    /// Verifies the pulled image's checksum, then removes the image.
     fn verify_and_remove(&self, bench: &TestBench) {
         let container = bench.docker.ok(&["create", &self.name, "x"]);
         let out = bench.scratch.join("noise");
@@ -427,7 +428,7 @@ fn pull_resumes_after_dropped_connections() {
     }
     let bench = TestBench::new();
     let image = LargeImage::new(&bench);
-    // The configuration is a blob too.
+    // The image config is a blob too, so it uses up one of the four faults.
     image.drop_connections_after(5 << 20, 4);
     bench.docker.ok(&["pull", &image.name]);
     assert_eq!(image.resumed_requests(), 3);
@@ -475,7 +476,7 @@ fn basic_auth_works_through_http_proxy() {
         return;
     }
     let scratch = Scratch::new();
-    // htpasswd -nbBC 5 me secret
+    // Generated with `htpasswd -nbBC 5 me secret`.
     let users = scratch.join("users");
     std::fs::write(
         &users,
@@ -485,7 +486,7 @@ fn basic_auth_works_through_http_proxy() {
     let auth = format!("auth: {{htpasswd: {{realm: here, path: {}}}}}", users.display());
     let registry = Registry::start_with(&scratch, "", &auth);
     let proxy = RegistryProxy::open(registry.address(), ProxyRules::default());
-    // Nobody knows the host but the proxy.
+    // Only the proxy can resolve the registry's host name.
     let program = with_environment(
         &scratch,
         &format!("http_proxy=http://{0} https_proxy=http://{0}", proxy.address()),
@@ -520,7 +521,7 @@ fn basic_auth_works_through_http_proxy() {
     bench.finish();
 }
 
-/// A Berth with more variables.
+/// Wraps `berth` with extra environment variables.
 fn with_environment(scratch: &Scratch, variables: &str) -> Berth {
     use std::os::unix::fs::PermissionsExt as _;
     let program = scratch.join("berth-with-environment");

@@ -1,5 +1,4 @@
-//! Images that other programs make come in, ours go to them, and what is in them stays the same; archives of strangers do no
-//! harm.
+//! Image interoperability with skopeo and umoci in both directions, and safe handling of malicious archives.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -9,10 +8,10 @@ use berth_harness::{Registry, run};
 
 use crate::{TestBench, skip_on_reference};
 
-/// Longest a program may take; there are layers of gigabytes.
+/// Timeout for external commands; some layers are gigabytes in size.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Runs another program; its last words are its answer.
+/// Runs an external tool and returns its stdout.
 fn run_tool(program: &str, arguments: &[&str]) -> String {
     // As root, skopeo would keep a cache in /var/lib/containers, which all runs share.
     let home = berth_harness::Scratch::new();
@@ -27,7 +26,8 @@ fn path_string(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
 
-/// Names, kinds, modes, owners, links and contents of a tree, without the places of a container's own things.
+/// Lists the names, types, modes, owners, link targets and checksums in a directory tree, excluding paths
+/// that the runtime creates.
 fn list_tree(root: &Path) -> String {
     let script = "find . -mindepth 1 \\( -path ./dev -o -path ./proc -o -path ./sys -o -path ./.dockerenv \
                 -o -path ./etc/hosts -o -path ./etc/hostname -o -path ./etc/resolv.conf -o -path ./etc/mtab \\) -prune \
@@ -39,7 +39,7 @@ fn list_tree(root: &Path) -> String {
         .to_owned()
 }
 
-/// The tree of an image as the engine has it.
+/// Lists an image's filesystem as exported by the engine.
 fn exported_tree(bench: &TestBench, image: &str) -> String {
     let container = bench.docker.ok(&["create", image, "x"]);
     let (archive, root) = (bench.scratch.join("out.tar"), bench.scratch.join("out"));
@@ -57,7 +57,7 @@ fn exported_tree(bench: &TestBench, image: &str) -> String {
     found
 }
 
-/// An image of two layers, the second of which takes something away.
+/// Creates a two-layer image whose second layer deletes a file.
 fn create_two_layer_image(bench: &TestBench) {
     let script = "rm /etc/group; mkdir -p /opt/a; echo x > /opt/a/f; ln /opt/a/f /opt/hard; chmod 1777 /opt; chown 7:8 /opt/a";
     bench
@@ -83,7 +83,7 @@ fn images_round_trip_through_skopeo_and_umoci() {
     );
     let (saved, layout) = (bench.scratch.join("made.tar"), bench.scratch.join("layout"));
     bench.docker.ok(&["save", "-o", &path_string(&saved), "made:1"]);
-    // By docker's form, into a layout of OCI; umoci unpacks the same tree.
+    // Convert the Docker archive to an OCI layout; umoci must unpack the same tree.
     let from = format!("docker-archive:{}", saved.display());
     let to = format!("oci:{}:one", layout.display());
     run_tool("skopeo", &["copy", "--insecure-policy", &from, &to]);
@@ -91,7 +91,7 @@ fn images_round_trip_through_skopeo_and_umoci() {
     let image = format!("{}:one", layout.display());
     run_tool("umoci", &["unpack", "--image", &image, &path_string(&bundle)]);
     assert_eq!(list_tree(&bundle.join("rootfs")), expected_tree);
-    // By OCI's form, and to a registry with layers of zstd.
+    // Read the saved file as an OCI archive and push it with zstd layers.
     let from = format!("oci-archive:{}", saved.display());
     let to = format!("docker://{host}/made:zstd");
     let flags = [
@@ -106,14 +106,14 @@ fn images_round_trip_through_skopeo_and_umoci() {
     bench.docker.ok(&["pull", &format!("{host}/made:zstd")]);
     assert_eq!(exported_tree(&bench, &format!("{host}/made:zstd")), expected_tree);
     bench.docker.ok(&["rmi", &format!("{host}/made:zstd")]);
-    // A layout as an archive, compressed, and without a whole name.
+    // Load a gzipped OCI layout that has no full image name.
     let packed = bench.scratch.join("layout.tar.gz");
     run_tool(
         "tar",
         &["-czf", &path_string(&packed), "-C", &path_string(&layout), "."],
     );
     let loaded = bench.docker.ok(&["load", "-i", &path_string(&packed)]);
-    // skopeo has written the configuration anew: it is another image of the same layers.
+    // skopeo rewrote the config, so the image has a new ID but the same layers.
     let other_id = loaded
         .lines()
         .last()
@@ -125,7 +125,7 @@ fn images_round_trip_through_skopeo_and_umoci() {
     bench.finish();
 }
 
-/// A layout whose image is made of archives.
+/// An OCI image layout built from tar layers.
 pub(crate) struct OciLayout(PathBuf);
 
 impl OciLayout {
@@ -154,7 +154,7 @@ impl OciLayout {
         );
     }
 
-    /// Sends it to a registry, whatever is in it.
+    /// Pushes the image to a registry without validating its contents.
     pub(crate) fn push(&self, name: &str) {
         let (from, to) = (format!("oci:{}", self.image()), format!("docker://{name}"));
         run_tool(
@@ -166,7 +166,7 @@ impl OciLayout {
 
 #[test]
 fn path_traversal_layers_are_rejected_and_cleaned_up() {
-    if skip_on_reference("dockerd has its own words") {
+    if skip_on_reference("dockerd uses different error messages") {
         return;
     }
     let bench = TestBench::new();
@@ -227,7 +227,7 @@ fn path_traversal_layers_are_rejected_and_cleaned_up() {
 
 #[test]
 fn image_is_limited_to_127_layers() {
-    if skip_on_reference("dockerd has its own words") {
+    if skip_on_reference("dockerd uses different error messages") {
         return;
     }
     let bench = TestBench::new();

@@ -1,7 +1,7 @@
-//! Layers that are ten times as large as large ones: they come whole, and the engine needs no more memory for them.
+//! Very large layers are pulled intact, and the engine's memory use does not grow with their size.
 #![allow(
     clippy::print_stdout,
-    reason = "what a layer took is worth a line in the log of a run"
+    reason = "time and memory per layer belong in the test log"
 )]
 
 use std::fs::File;
@@ -14,13 +14,13 @@ use berth_harness::{Registry, rounds, run};
 use crate::registry_formats::OciLayout;
 use crate::{TestBench, skip_on_reference};
 
-/// Longest a pull may take; a million files are written to the disk.
+/// Timeout for a pull, which may write a million files.
 const TIMEOUT: Duration = Duration::from_secs(1800);
 
-/// What the engine may need for two layers in work, in KiB.
+/// Memory the engine may use for two layers in progress, in KiB.
 const MAX_MEMORY_GROWTH_KIB: u64 = 2 * (4 << 10);
 
-/// The head of a file in an archive.
+/// Builds a tar header for a regular file.
 fn tar_header(name: &str, size: u64) -> [u8; 512] {
     let mut head = [0; 512];
     let mut put =
@@ -40,7 +40,8 @@ fn tar_header(name: &str, size: u64) -> [u8; 512] {
     head
 }
 
-/// An archive of many short files, a thousand in a directory. Most are empty: some disks take a while to free each block.
+/// Writes a tar archive of many small files, 1000 per directory. Most are empty, because some disks are slow
+/// to free blocks.
 fn write_many_files_tar(archive: &Path, count: usize) {
     let mut archive = BufWriter::new(File::create(archive).unwrap());
     let mut content = [0; 512];
@@ -59,7 +60,7 @@ fn write_many_files_tar(archive: &Path, count: usize) {
     archive.flush().unwrap();
 }
 
-/// An archive of one long file of zeros; it takes no room itself.
+/// Writes a sparse tar archive with one large file of zeros.
 fn write_large_file_tar(archive: &Path, mebibytes: usize) {
     let size = (mebibytes as u64) << 20;
     let mut archive = File::create(archive).unwrap();
@@ -68,16 +69,16 @@ fn write_large_file_tar(archive: &Path, mebibytes: usize) {
     archive.set_len(end + 1024).unwrap();
 }
 
-/// A line of what the kernel says about the engine's memory, in KiB.
+/// Reads a memory field from the engine's `/proc/PID/status`, in KiB.
 fn memory_kib(bench: &TestBench, field: &str) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", bench.engine.id())).unwrap();
     let found = status.lines().find_map(|text| text.strip_prefix(field)).unwrap();
     found.split_whitespace().nth(1).unwrap().parse().unwrap()
 }
 
-/// Pulls an image, and looks how much more memory the engine has had than before.
+/// Pulls an image and returns how far the engine's peak RSS rose, in KiB.
 fn pull(bench: &TestBench, name: &str) -> u64 {
-    // From now on the kernel keeps a new peak.
+    // Reset the peak RSS (`VmHWM`).
     std::fs::write(format!("/proc/{}/clear_refs", bench.engine.id()), "5").unwrap();
     let (before, started) = (memory_kib(bench, "VmRSS"), Instant::now());
     run(&mut bench.docker.command(&["pull", "-q", name]), TIMEOUT).ok();
@@ -86,8 +87,8 @@ fn pull(bench: &TestBench, name: &str) -> u64 {
     growth
 }
 
-/// Sends an image with an archive as its second layer on a journey. Returns what a look into it says, and the memory that the
-/// engine has needed.
+/// Pushes and pulls an image with `archive` as its second layer, then runs `script` in it. Returns the
+/// script's output and the engine's memory growth.
 fn push_pull_and_run(
     bench: &TestBench,
     registry: &Registry,
@@ -117,7 +118,7 @@ fn large_layers_are_pulled_intact_in_constant_memory() {
     let archive = bench.scratch.join("large.tar");
     let (files, mebibytes) = (rounds(20_000, 1_000_000), rounds(100, 5 << 10));
     let count = "find /large -type f | wc -l";
-    // Whatever the engine needs once, it has after this one.
+    // Warm-up pull, so that one-time allocations are not counted.
     write_many_files_tar(&archive, 1000);
     push_pull_and_run(&bench, &registry, ("small", &archive), count);
     write_many_files_tar(&archive, files);

@@ -1,4 +1,4 @@
-//! What removals keep waiting, leave behind or take along.
+//! Removing containers, volumes and networks: no blocking of other requests, crash recovery, and what is kept.
 
 use std::path::Path;
 use std::process::Command;
@@ -10,17 +10,17 @@ use berth_harness::{run, until};
 use crate::kills::Api;
 use crate::{TestBench, skip_on_reference};
 
-/// Longest wait for what a busy machine does.
+/// Timeout for waits, long enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Erasing so many takes much longer than to make a container.
+/// Enough files that deleting them takes much longer than creating a container.
 const FILE_COUNT: u32 = 60_000;
 
 fn ip(args: &[&str]) -> String {
     run(Command::new("ip").args(args), TIMEOUT).ok().to_owned()
 }
 
-/// Keeps a directory busy, made if need be.
+/// Mounts a tmpfs on a directory, creating it if needed, so that it cannot be removed.
 fn mount_over(directory: &Path) {
     std::fs::create_dir_all(directory).unwrap();
     let mut mount = Command::new("mount");
@@ -29,7 +29,7 @@ fn mount_over(directory: &Path) {
 
 #[test]
 fn pruning_large_volume_does_not_block_container_creation() {
-    if skip_on_reference("the files are put where Berth keeps them") {
+    if skip_on_reference("writes to Berth's data directory") {
         return;
     }
     let bench = TestBench::new();
@@ -48,14 +48,14 @@ fn pruning_large_volume_does_not_block_container_creation() {
             prune_done.store(true, Ordering::SeqCst);
             response.json()["VolumesDeleted"].to_string()
         });
-        until("the volume to be out of sight", TIMEOUT, || {
+        until("the volume to disappear from the list", TIMEOUT, || {
             names().is_empty().then_some(())
         });
         let config = r#"{"Image":"app","Cmd":["true"]}"#;
         api.expect_status("POST", "/containers/create?name=quick", config, 201);
         assert!(
             !prune_done.load(Ordering::SeqCst),
-            "the container was made only after the prune"
+            "the container was created only after the prune"
         );
         assert_eq!(prune.join().unwrap(), r#"["full"]"#);
     });
@@ -77,7 +77,7 @@ fn interrupted_removal_deletes_anonymous_volumes_after_restart() {
             .ok(&["create", "--name", name, "-v", "/data", "app", "true"]);
     }
     let id = bench.docker.ok(&["inspect", "-f", "{{.Id}}", "box"]);
-    // What is mounted there keeps it in its place for as long as the removal tries.
+    // A mount on the container's directory keeps the removal retrying.
     let busy = bench.data_dir().join("containers").join(id);
     mount_over(&busy);
     let api = Api::new(&bench);
@@ -89,7 +89,7 @@ fn interrupted_removal_deletes_anonymous_volumes_after_restart() {
             .run(&["inspect", "-f", "{{.State.Status}}", "box"])
             .stdout
     };
-    until("the removal to be under way", TIMEOUT, || {
+    until("the removal to start", TIMEOUT, || {
         (state().trim() == "removing").then_some(())
     });
     bench.engine.kill();
@@ -97,13 +97,13 @@ fn interrupted_removal_deletes_anonymous_volumes_after_restart() {
     run(Command::new("umount").arg(&busy), TIMEOUT).ok();
     bench.engine.restart();
     let names = || bench.docker.ok(&["ps", "-a", "--format", "{{.Names}}"]);
-    until("the removal to be over", TIMEOUT, || {
+    until("the removal to finish", TIMEOUT, || {
         (names() == "kept").then_some(())
     });
-    // The other one still has its own.
+    // The other container keeps its volume.
     let volumes = bench.docker.ok(&["volume", "ls", "-q"]);
     assert_eq!(volumes.lines().count(), 1, "{volumes}");
-    // A removal that is refused takes nothing along, then or later.
+    // A rejected `rm -v` deletes no volumes, neither now nor in a later removal.
     bench.docker.ok(&[
         "run", "-d", "--name", "runs", "-v", "/data", "app", "sleep", "1000",
     ]);
@@ -116,7 +116,7 @@ fn interrupted_removal_deletes_anonymous_volumes_after_restart() {
 
 #[test]
 fn file_deletion_is_asynchronous_and_resumes_after_restart() {
-    if skip_on_reference("files are moved where Berth keeps them") {
+    if skip_on_reference("modifies Berth's data directory") {
         return;
     }
     let mut bench = TestBench::new();
@@ -126,15 +126,15 @@ fn file_deletion_is_asynchronous_and_resumes_after_restart() {
         bench.docker.ok(&["run", "--name", name, "app", "true"]);
         bench.docker.ok(&["inspect", "-f", "{{.Id}}", name])
     });
-    // What is mounted there cannot be erased.
+    // A mount point cannot be deleted, which stalls the background deletion.
     let busy = containers.join(&ids[0]).join("upper/busy");
     mount_over(&busy);
     bench.docker.ok(&["rm", "full"]);
-    assert_eq!(left(), 2, "nobody waited for its files to go");
+    assert_eq!(left(), 2, "rm returns before the files are deleted");
     bench.engine.kill();
     let busy = containers.join(format!(".{}/upper/busy", ids[0]));
     run(Command::new("umount").arg(&busy), TIMEOUT).ok();
-    // An end between the two halves of a removal: the files are out of sight, the record is there.
+    // Simulate a crash halfway through a removal: the directory has been renamed, but the record still exists.
     let half = &ids[1];
     std::fs::rename(containers.join(half), containers.join(format!(".{half}"))).unwrap();
     bench.engine.restart();
@@ -145,7 +145,7 @@ fn file_deletion_is_asynchronous_and_resumes_after_restart() {
     bench.finish();
 }
 
-/// A bridge of the test's own, removed in any case.
+/// A bridge created by the test and deleted on drop.
 struct Bridge(String);
 
 impl Drop for Bridge {
@@ -156,7 +156,7 @@ impl Drop for Bridge {
 
 #[test]
 fn preexisting_bridge_survives_network_removal() {
-    if skip_on_reference("what is left of Berth's on the host is looked for") {
+    if skip_on_reference("checks the host for leaked Berth resources") {
         return;
     }
     let mut bench = TestBench::new();
@@ -169,13 +169,13 @@ fn preexisting_bridge_survives_network_removal() {
     bench.docker.ok(&create);
     let echo = ["run", "--rm", "--network", "lent", "app", "echo", "there"];
     assert_eq!(bench.docker.ok(&echo), "there");
-    // The next engine knows it too.
+    // The restarted engine must also know that it does not own the bridge.
     bench.engine.kill();
     bench.engine.restart();
     bench.docker.ok(&["network", "rm", "lent"]);
     let left = ip(&["-4", "-o", "addr", "show", "dev", name]);
-    assert_eq!(left, "", "it is there, without the address that it was lent");
-    // At the end of the engine it stays as well.
+    assert_eq!(left, "", "the bridge remains, without the network's address");
+    // The bridge also survives engine teardown.
     bench.docker.ok(&create);
     bench.engine.teardown();
     ip(&["link", "show", "dev", name]);

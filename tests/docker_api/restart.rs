@@ -1,4 +1,4 @@
-//! Restart policies: what ends is started again, unless somebody wants it to end.
+//! Restart policies: an exited container is restarted unless a user stopped it.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use berth_harness::until;
 
 use crate::{TestBench, skip_on_reference, with_each_client};
 
-/// Longest wait for a restart.
+/// Timeout for a restart.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn state(bench: &TestBench, name: &str) -> String {
@@ -38,7 +38,7 @@ fn restart_policies_restart_exited_containers() {
                 script,
             ])
         };
-        // The third start is the second restart.
+        // `on-failure:2` means three runs and a restart count of 2.
         run("tries", "on-failure:2", "exit 4");
         wait_for_state(bench, "tries", "exited 4 2");
         run("content", "on-failure", "exit 0");
@@ -57,7 +57,7 @@ fn restart_policies_restart_exited_containers() {
         docker.ok(&["stop", "-t", "0", "again"]);
         wait_for_state(bench, "again", "exited 137 0");
         run("loop", "unless-stopped", "exit 1");
-        until("the wait for a restart", TIMEOUT, || {
+        until("the restart backoff", TIMEOUT, || {
             state(bench, "loop").starts_with("restarting 1").then_some(())
         });
         docker.ok(&["stop", "loop"]);
@@ -78,7 +78,7 @@ fn restart_policies_restart_exited_containers() {
     });
 }
 
-/// What kept it from starting is over some time later.
+/// The cause of the start failure, a missing layer, is temporary.
 #[test]
 fn failed_restart_is_retried_and_reports_the_error() {
     if skip_on_reference("Berth's data directory") {
@@ -162,7 +162,7 @@ fn restart_policies_apply_at_engine_startup() {
     bench.docker.ok(&["stop", "-t", "0", "always"]);
     let pid = bench.docker.inspect("unless", "/State/Pid");
     bench.engine.kill();
-    // It ends while nobody looks.
+    // The container exits while the engine is down.
     let pid = nix::unistd::Pid::from_raw(pid.parse().unwrap());
     nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL).unwrap();
     bench.engine.restart();
@@ -190,7 +190,7 @@ fn kill_stops_a_restart_loop() {
             "app",
             "false",
         ]);
-        // From here on it mostly waits.
+        // After a few restarts the container spends most of its time in backoff.
         until("some restarts", TIMEOUT, || {
             let state = state(bench, "loop");
             let (_, count) = state.rsplit_once(' ')?;
@@ -199,7 +199,7 @@ fn kill_stops_a_restart_loop() {
         docker.ok(&["kill", "loop"]);
         let ended = state(bench, "loop");
         assert!(ended.starts_with("exited "), "{ended}");
-        // Neither does it come back, nor is it to be killed again.
+        // The container stays stopped, so a second kill fails.
         let again = docker.run(&["kill", "loop"]);
         assert!(again.stderr.contains("is not running"), "{}", again.stderr);
         docker.ok(&["rm", "loop"]);

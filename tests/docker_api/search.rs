@@ -1,4 +1,4 @@
-//! Searching in registries, one that can and one that cannot; both are on this machine.
+//! `docker search` against two local registries, one with a search endpoint and one without.
 
 use berth_harness::{ProxyRules, Registry, RegistryProxy};
 
@@ -11,7 +11,7 @@ const SEARCH_RESULTS: &str = r#"{"num_results": 3, "results": [
     {"name": "other/app", "description": null, "star_count": 0}
 ]}"#;
 
-/// A gate that finds something.
+/// Starts a registry proxy that returns canned search results.
 fn search_proxy(registry: &Registry) -> RegistryProxy {
     let rules = ProxyRules {
         search_response: Some(SEARCH_RESULTS.to_owned()),
@@ -59,7 +59,7 @@ fn docker_search_queries_the_registry_in_the_search_term() {
 
 #[test]
 fn berth_search_lists_results() {
-    if skip_on_reference("it is about berth's own commands") {
+    if skip_on_reference("the berth CLI") {
         return;
     }
     let bench = TestBench::new();

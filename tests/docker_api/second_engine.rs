@@ -1,11 +1,12 @@
-//! A second engine on the host: what the first one has is refused and named, and whoever follows the advice has two.
+//! A second engine on the same host: resources of the first are rejected by name, and following the error's
+//! advice lets both run.
 
 use berth_harness::{Process, Scratch, until};
 
 use crate::ports::TIMEOUT;
 use crate::{TestBench, berth, skip_on_reference};
 
-/// A second engine with directories and a socket of its own.
+/// A second engine with its own directories and socket.
 struct SecondEngine {
     scratch: Scratch,
 }
@@ -26,7 +27,7 @@ impl SecondEngine {
         all.chain(extra.map(str::to_owned)).collect()
     }
 
-    /// It does not start; what it says.
+    /// Expects the engine to fail at startup and returns its stderr.
     fn start_error(&self, extra: &[(&str, &str)]) -> String {
         let args = self.args(extra);
         let finished = berth().run(&args.iter().map(String::as_str).collect::<Vec<_>>());
@@ -96,9 +97,9 @@ fn second_engine_cannot_use_resources_of_the_first() {
         "{stderr}"
     );
     assert_eq!(pid(&bench), before);
-    // Its containers are its own also after its end, and nobody is in the way of its next start.
+    // The first engine still owns its resources after it dies, so nothing blocks its restart.
     bench.engine.kill();
-    assert_all_rejected(&second, ", which has ended");
+    assert_all_rejected(&second, ", which has exited");
     bench.engine.restart();
     assert_eq!(pid(&bench), before);
     start_and_stop_second_engine(&second, &resource_flags(&unique, &unique, &unique));
@@ -107,7 +108,7 @@ fn second_engine_cannot_use_resources_of_the_first() {
     bench.finish();
 }
 
-/// It chooses a subnet by itself, starts, and takes only its own away.
+/// With unique resource names, the second engine picks a free subnet, starts, and removes only its own resources.
 fn start_and_stop_second_engine(second: &SecondEngine, names: &[(&str, &str)]) {
     let args = second.args(names);
     let mut command = berth().command(&args.iter().map(String::as_str).collect::<Vec<_>>());

@@ -1,5 +1,5 @@
-//! What scripts and clean-up jobs take away from a running engine comes back: its nftables table, its bridges, its run directory.
-//! Containers run on.
+//! The engine restores its nftables table, bridges and run directory if a script or cleanup job deletes them.
+//! Containers keep running.
 
 use std::net::TcpStream;
 use std::process::Command;
@@ -20,7 +20,7 @@ fn pid(bench: &TestBench, name: &str) -> String {
     bench.docker.inspect(name, "/State/Pid")
 }
 
-/// The bridges of an engine: its own, and those of its other networks.
+/// The engine's default bridge and the bridges of its other networks.
 fn bridges(bench: &TestBench) -> Vec<String> {
     let interfaces = std::fs::read_dir("/sys/class/net").unwrap();
     let names = interfaces.map(|entry| entry.unwrap().file_name().into_string().unwrap());
@@ -58,13 +58,13 @@ fn deleted_bridges_and_rules_are_restored_for_running_containers() {
     }
     let before = pid(&bench, "web");
     let table = ["delete", "table", "inet", &bench.scratch.name()];
-    // Within seconds, by itself.
+    // The engine restores the table and bridges automatically within seconds.
     run_ok("nft", &table);
     delete_bridges(&bench);
     assert!(is_unreachable(&own) && is_unreachable(&lan));
     wait_for_http(&own);
     wait_for_http(&lan);
-    // At once for what starts.
+    // Starting a container restores the network immediately.
     run_ok("nft", &table);
     delete_bridges(&bench);
     std::thread::scope(|scope| {
@@ -75,7 +75,7 @@ fn deleted_bridges_and_rules_are_restored_for_running_containers() {
     });
     wait_for_http(&lan);
     wait_for_http(&own);
-    // While there is no engine.
+    // Delete the table and bridges while the engine is stopped.
     bench.engine.stop();
     run_ok("nft", &table);
     delete_bridges(&bench);
@@ -99,7 +99,8 @@ fn deleted_bridges_and_rules_are_restored_for_running_containers() {
     bench.finish();
 }
 
-/// An engine with a container `db` whose run directory and socket were deleted, and are back; and the container's process.
+/// Starts an engine with a container `db`, deletes the run directory and socket, and waits until they are
+/// recreated. Also returns the container's PID.
 fn start_and_delete_run_dir(flags: &[&str]) -> (TestBench, String) {
     let bench = TestBench::start(flags, |clients| clients.into_iter().next().unwrap());
     let docker = bench.docker.clone();
@@ -127,12 +128,12 @@ fn engine_recreates_deleted_run_directory_and_keeps_containers() {
     let (mut bench, before) = start_and_delete_run_dir(&[]);
     bench.engine.stop();
     bench.engine.restart();
-    assert_eq!(pid(&bench, "db"), before, "it runs on");
-    // Also when there is nobody to make it again.
+    assert_eq!(pid(&bench, "db"), before, "the container keeps running");
+    // Containers also survive if the run directory is deleted while the engine is down.
     bench.engine.kill();
     std::fs::remove_dir_all(bench.scratch.join("run")).unwrap();
     bench.engine.restart();
-    assert_eq!(pid(&bench, "db"), before, "it runs on");
+    assert_eq!(pid(&bench, "db"), before, "the container keeps running");
     bench.docker.ok(&["rm", "-f", "db"]);
     bench.finish();
 }
@@ -152,7 +153,7 @@ fn restart_restores_forwarding_drop_rules_after_ruleset_flush() {
     if skip_on_reference(SKIP_REASON) {
         return;
     }
-    // All rules of the host go. It has not forwarded anything before.
+    // The test flushes the whole ruleset, so it needs its own network namespace. IP forwarding starts out disabled.
     enter_new_netns();
     std::fs::write("/proc/sys/net/ipv4/ip_forward", "0").unwrap();
     let mut bench = TestBench::new();

@@ -1,4 +1,5 @@
-//! Clients that stop in the middle of an archive: everybody else is served, and what they hold is let go.
+//! Clients that stall during an archive transfer: other clients are still served, and the stalled clients'
+//! resources are released.
 
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
@@ -9,16 +10,16 @@ use berth_harness::{request_unix, until};
 use crate::TestBench;
 use crate::kills::Api;
 
-/// Uploads and downloads that stand still, each; together more than there are threads for what may block.
+/// Number of stalled transfers of each kind; together they exceed the blocking thread pool.
 const STALLED_TRANSFERS: usize = 300;
 
-/// Longest wait for what a busy machine does.
+/// Timeout for waits, long enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Of these a download cannot fit into the buffers on the way.
+/// File size too large for a download to fit in the socket and pipe buffers.
 const LARGE_FILE_BYTES: usize = 16 * 1024 * 1024;
 
-/// A connection with a request on it that is not complete, or whose answer nobody reads.
+/// Opens a connection and sends only the request line and `Host` header, so that the caller can stall it.
 fn start_request(bench: &TestBench, request_line: &str) -> UnixStream {
     let mut connection = UnixStream::connect(bench.engine.socket()).unwrap();
     write!(connection, "{request_line} HTTP/1.1\r\nHost: test\r\n").unwrap();
@@ -31,7 +32,7 @@ fn send_chunk(connection: &mut UnixStream, bytes: &[u8]) {
     connection.write_all(b"\r\n").unwrap();
 }
 
-/// An upload to a container that has begun.
+/// Starts a chunked archive upload to a container and leaves it open.
 fn start_upload(bench: &TestBench, name: &str, first_chunk: &[u8]) -> UnixStream {
     let mut connection = start_request(bench, &format!("PUT /containers/{name}/archive?path=/tmp"));
     connection
@@ -41,7 +42,7 @@ fn start_upload(bench: &TestBench, name: &str, first_chunk: &[u8]) -> UnixStream
     connection
 }
 
-/// One file of an archive, as POSIX writes it.
+/// Builds a POSIX ustar entry for one file.
 fn tar_entry(name: &str, content: &[u8]) -> Vec<u8> {
     let mut blocks = vec![0; 1024];
     let size = format!("{:011o}", content.len());
@@ -52,7 +53,7 @@ fn tar_entry(name: &str, content: &[u8]) -> Vec<u8> {
         (116, "0000000"),
         (124, &size),
         (136, "00000000000"),
-        // As long as the sum is not known its place counts as blanks.
+        // The checksum field counts as spaces while the checksum is computed.
         (148, "        "),
         (156, "0"),
         (257, "ustar\x0000"),
@@ -67,7 +68,7 @@ fn tar_entry(name: &str, content: &[u8]) -> Vec<u8> {
 
 #[test]
 fn stalled_archive_transfers_do_not_starve_other_clients() {
-    if crate::skip_on_reference("the bounds are Berth's own") {
+    if crate::skip_on_reference("the limits are specific to Berth") {
         return;
     }
     let bench = TestBench::new();
@@ -88,13 +89,13 @@ fn stalled_archive_transfers_do_not_starve_other_clients() {
             .unwrap();
         stalled.push(import);
     }
-    // All of what needs a thread that may block: a start, an exec, an image's name, a removal.
+    // Operations that need the blocking thread pool still work: start, exec, tag and remove.
     assert_eq!(docker.ok(&["run", "--rm", "app", "echo", "served"]), "served");
     assert_eq!(docker.ok(&["exec", "box", "echo", "served"]), "served");
     docker.ok(&["tag", "app", "other"]);
     docker.ok(&["rmi", "other"]);
     docker.ok(&["diff", "box"]);
-    // When they have gone there is room for archives again.
+    // Archive transfers work again once the stalled clients disconnect.
     drop(stalled);
     let copied = bench.scratch.join("copied");
     docker.ok(&["cp", "box:/big", &copied.to_string_lossy()]);
@@ -105,7 +106,7 @@ fn stalled_archive_transfers_do_not_starve_other_clients() {
 
 #[test]
 fn start_waits_for_upload_into_the_container() {
-    if crate::skip_on_reference("the files are looked for where Berth keeps them") {
+    if crate::skip_on_reference("reads Berth's data directory") {
         return;
     }
     let bench = TestBench::new();
@@ -119,12 +120,15 @@ fn start_waits_for_upload_into_the_container() {
     let api = Api::new(&bench);
     std::thread::scope(|scope| {
         let start = scope.spawn(|| api.expect_status("POST", "/containers/box/start", "", 204));
-        // Long enough for three others: whoever does not wait has started by then.
+        // Run three other containers; a start that did not wait would have finished by then.
         for _ in 0..3 {
             docker.ok(&["run", "--rm", "app", "true"]);
         }
-        assert!(!start.is_finished(), "it runs on layers that are mounted twice");
-        // Somebody else who looks meanwhile waits for nobody but the start.
+        assert!(
+            !start.is_finished(),
+            "the container started with its layers mounted twice"
+        );
+        // Finish the upload, which unblocks the start.
         send_chunk(&mut copy, &[tar_entry("second", b"2"), vec![0; 1024]].concat());
         copy.write_all(b"0\r\n\r\n").unwrap();
         let mut response = [0; 15];
@@ -136,7 +140,7 @@ fn start_waits_for_upload_into_the_container() {
         docker.ok(&["exec", "box", "cat", "/tmp/first", "/tmp/second"]),
         "12"
     );
-    // A copy out of the run that has ended shares its layers with nobody either.
+    // Once the container is removed, an archive request returns 404.
     docker.ok(&["rm", "-f", "box"]);
     let gone = request_unix(
         &bench.engine.socket(),

@@ -1,4 +1,4 @@
-//! Clients that read late: what a process says arrives whole, its process waits, and nobody else does.
+//! Slow readers: output arrives complete, and backpressure blocks only the process that writes it.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, Stdio};
@@ -11,16 +11,16 @@ use crate::{TestBench, skip_on_reference};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// More than fits into all buffers on the way, in bytes.
+/// Output size that exceeds all buffers between the process and the client, in bytes.
 const LARGE_OUTPUT_BYTES: usize = 20_000_000;
 
-/// A process ends with so much on its way to somebody who reads nothing.
+/// Output size that still lets a process exit while its client reads nothing.
 const BUFFERED_OUTPUT_BYTES: usize = 600_000;
 
-/// More than the buffers on the way hold.
+/// More events than the buffers between the engine and the client can hold.
 const EVENT_COUNT: usize = 3_000;
 
-/// A docker client whose output is read when the test wants it.
+/// A Docker CLI process whose stdout is read only on demand.
 struct SlowClient {
     child: Child,
     output: BufReader<std::process::ChildStdout>,
@@ -35,13 +35,13 @@ impl SlowClient {
         Self { child, output }
     }
 
-    /// Its output has begun, and nobody reads on.
+    /// Reads the first byte of output, then stops reading.
     fn read_first_byte(mut self) -> Self {
         self.output.read_exact(&mut [0]).unwrap();
         self
     }
 
-    /// How much there is after the beginning, the exit code, and what went wrong.
+    /// Reads the remaining output. Returns its total length including the first byte, the exit code and stderr.
     fn read_all(mut self) -> (usize, Option<i32>, String) {
         let (mut all, mut stderr) = (Vec::new(), String::new());
         self.output.read_to_end(&mut all).unwrap();
@@ -58,7 +58,7 @@ impl Drop for SlowClient {
     }
 }
 
-/// Others do their work meanwhile.
+/// Asserts that other clients are served while the slow readers are stalled.
 fn assert_other_clients_served(bench: &TestBench) {
     let started = Instant::now();
     let pause = Duration::from_secs(if is_full_run() { 15 } else { 1 });
@@ -84,7 +84,7 @@ fn slow_reader_gets_all_output_and_blocks_only_its_process() {
     let size = LARGE_OUTPUT_BYTES.to_string();
     let dump =
         SlowClient::start(&bench, &["exec", "box", "head", "-c", &size, "/dev/zero"]).read_first_byte();
-    // Input goes on whoever reads the output.
+    // Stdin is forwarded whether or not the client reads stdout.
     let mut echo = SlowClient::start(&bench, &["exec", "-i", "box", "busybox", "tee", "/tmp/kept"]);
     let mut input = echo.child.stdin.take().unwrap();
     let writer = std::thread::spawn(move || input.write_all(&vec![b'a'; LARGE_OUTPUT_BYTES / 5]).unwrap());
@@ -126,7 +126,7 @@ fn buffered_output_survives_container_removal() {
 
 #[test]
 fn engine_shutdown_flushes_output_or_reports_truncation() {
-    if skip_on_reference("dockerd's containers end with it") {
+    if skip_on_reference("dockerd stops its containers on shutdown") {
         return;
     }
     let mut bench = TestBench::new();
@@ -134,7 +134,7 @@ fn engine_shutdown_flushes_output_or_reports_truncation() {
     let exited = ["run", "--name", "over", "app", "head", "-c", &tail, "/dev/zero"];
     let exited = SlowClient::start(&bench, &exited).read_first_byte();
     let state = ["inspect", "--format", "{{.State.Status}}", "over"];
-    until("the end of a container", TIMEOUT, || {
+    until("the container to exit", TIMEOUT, || {
         (bench.docker.ok(&state) == "exited").then_some(())
     });
     let script = format!("head -c {LARGE_OUTPUT_BYTES} /dev/zero; exec sleep 1000");
@@ -146,11 +146,11 @@ fn engine_shutdown_flushes_output_or_reports_truncation() {
         length < LARGE_OUTPUT_BYTES && code != Some(0),
         "{length} {code:?} {stderr}"
     );
-    // The client waits for the container, too, and tells what it hears first.
+    // The client has both an attach and a wait request open, and prints whichever error arrives first.
     let reasons = ["the engine stops", "the engine is shutting down"];
     assert!(reasons.iter().any(|reason| stderr.contains(reason)), "{stderr}");
     let exited = exited.read_all();
-    // A front has no right to leave the rest to the kernel.
+    // The unprivileged front process cannot enlarge the socket buffer to hand the remaining output to the kernel.
     if std::env::var_os("BERTH_TEST_FRONT").is_none() {
         assert_eq!(exited, (BUFFERED_OUTPUT_BYTES, Some(0), String::new()));
     }

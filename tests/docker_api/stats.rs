@@ -1,4 +1,4 @@
-//! What containers use and run, and other limits for them: stats, top, update, and the figures for Prometheus.
+//! Resource usage, processes and limit changes: `stats`, `top`, `update` and Prometheus metrics.
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::{TestBench, skip_on_reference, with_each_client};
 
-/// Longest wait for something that a container does.
+/// Timeout for a container to make progress or change state.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn get(bench: &TestBench, target: &str) -> Value {
@@ -98,7 +98,7 @@ fn check_stats_while_paused(bench: &TestBench, name: &str) {
     assert!(used.as_u64().unwrap() > 0, "{paused}");
 }
 
-/// One document a second until the container is gone.
+/// The stats stream sends one JSON object per second until the container is removed.
 fn check_stats_stream(bench: &TestBench, name: &str) {
     let mut command = std::process::Command::new("curl");
     command
@@ -112,7 +112,7 @@ fn check_stats_stream(bench: &TestBench, name: &str) {
     assert!(first["precpu_stats"]["system_cpu_usage"].is_null(), "{first}");
     assert_eq!(first["read"], second["preread"]);
     bench.docker.ok(&["kill", name]);
-    until("an empty document", TIMEOUT, || {
+    until("an empty stats sample", TIMEOUT, || {
         (next()["read"] == "0001-01-01T00:00:00Z").then_some(())
     });
     bench.docker.ok(&["rm", "-f", name]);
@@ -179,7 +179,7 @@ fn top_lists_container_processes() {
             );
         }
         docker.ok(&["kill", "box"]);
-        let refused = until("the end", TIMEOUT, || {
+        let refused = until("the container to exit", TIMEOUT, || {
             let refused = docker.run(&["top", "box"]);
             (refused.code != 0).then_some(refused)
         });
@@ -194,7 +194,8 @@ fn update_changes_limits_and_restart_policy() {
         let docker = &bench.docker;
         docker.ok(&["run", "-d", "--name", "box", "-m", "64m", "app", "sleep", "1000"]);
         let inspect = |format: &str| docker.ok(&["inspect", "--format", format, "box"]);
-        // Growing and shrinking: the kernel wants a different order for each.
+        // Test both raising and lowering: the kernel needs the memory and swap limits written in a different
+        // order for each.
         for (memory, swap) in [("128m", "256m"), ("32m", "48m")] {
             let shown = docker.ok(&["update", "--memory", memory, "--memory-swap", swap, "box"]);
             assert_eq!(shown, "box");
@@ -236,7 +237,7 @@ fn update_changes_limits_and_restart_policy() {
         assert_eq!(
             inspect("{{.HostConfig.Memory}}"),
             (32 * 1024 * 1024).to_string(),
-            "the rest stays"
+            "other settings are unchanged"
         );
         for (flags, expected) in [
             (vec!["--memory", "1m"], "Minimum memory limit allowed is 6MB"),
@@ -251,7 +252,7 @@ fn update_changes_limits_and_restart_policy() {
         }
         let missing = docker.run(&["update", "--memory", "64m", "nobody"]);
         assert!(missing.stderr.contains("No such container"), "{missing:?}");
-        // What is changed while it does not run is there when it does.
+        // An update to a stopped container takes effect at its next start.
         docker.ok(&["stop", "-t", "0", "box"]);
         docker.ok(&["update", "--memory", "40m", "--memory-swap", "80m", "box"]);
         docker.ok(&["start", "box"]);
@@ -294,7 +295,7 @@ fn updated_restart_policy_takes_effect() {
 
 #[test]
 fn engine_exposes_prometheus_metrics() {
-    if skip_on_reference("Berth's figures for Prometheus") {
+    if skip_on_reference("Berth's Prometheus metrics") {
         return;
     }
     let bench = TestBench::new();

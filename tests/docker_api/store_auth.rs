@@ -1,4 +1,4 @@
-//! Containers are registered in a store that lets nobody write without a password.
+//! Container registration in a store that requires authentication for writes.
 
 use std::time::Duration;
 

@@ -1,8 +1,6 @@
-//! Many containers at once, and containers that take all they can get: everybody else goes on, and nothing stays.
-#![allow(
-    clippy::print_stdout,
-    reason = "what a run went through is worth a line in its log"
-)]
+//! Many concurrent containers, and containers that exhaust their resources: other containers are unaffected
+//! and nothing leaks.
+#![allow(clippy::print_stdout, reason = "diagnostics belong in the test log")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -14,17 +12,17 @@ use berth_harness::{request, rounds, run, until};
 use crate::TestBench;
 use crate::kills::Api;
 
-/// Containers at once when `BERTH_STRESS_CONTAINERS` does not say it.
+/// Number of concurrent containers, unless `BERTH_STRESS_CONTAINERS` is set.
 const CONTAINERS: usize = 40;
 const FULL_RUN_CONTAINERS: usize = 200;
 
-/// Longest wait for a state, of all of them.
+/// Timeout for all containers to reach a state.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Characters of an interface's name.
+/// Maximum length of a network interface name.
 const MAX_INTERFACE_NAME_LEN: usize = 15;
 
-/// Files in the layer that has many, a hundred in each folder.
+/// Number of files in the large test layer, 100 per directory.
 fn file_count() -> usize {
     rounds(1_000, 10_000)
 }
@@ -36,16 +34,16 @@ fn container_count() -> usize {
     })
 }
 
-/// Everything of an engine on the host that must be the same before and after.
+/// Snapshot of an engine's host resources, compared before and after a test to detect leaks.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct HostResources {
-    /// Mounts, cgroups and interfaces that carry its name.
+    /// Mounts, cgroups and interfaces named after the engine.
     named_resources: BTreeSet<String>,
-    /// Interfaces on its bridges.
+    /// Interfaces attached to the engine's bridges.
     pub(crate) bridge_ports: BTreeSet<String>,
-    /// Its nftables table with all elements.
+    /// The engine's nftables table with all its elements.
     table: String,
-    /// What its processes have open, by kind: pipes, sockets, namespaces.
+    /// Open file descriptors of the engine's processes, counted by kind: pipes, namespaces and anonymous inodes.
     open_fds: BTreeMap<String, usize>,
 }
 
@@ -62,7 +60,7 @@ impl HostResources {
                 let target = std::fs::read_link(entry.path()).unwrap_or_default();
                 let target = target.to_string_lossy();
                 let kind = target.split([':', ' ']).next().unwrap_or_default();
-                // The engine's database and its connections come and go.
+                // Ignore files and sockets: the engine's database files and connections vary over time.
                 if ["pipe", "net", "mnt", "pid", "anon_inode"].contains(&kind) {
                     *open_fds.entry(kind.to_owned()).or_insert(0) += 1;
                 }
@@ -81,7 +79,7 @@ impl HostResources {
         }
     }
 
-    /// For an engine that is another process afterwards.
+    /// Drops the file descriptor counts, for comparisons across an engine restart.
     pub(crate) fn without_descriptors(mut self) -> Self {
         self.open_fds.clear();
         self
@@ -103,19 +101,19 @@ fn bridge_ports(bench: &TestBench) -> BTreeSet<String> {
         let (name, id) = network.split_once(' ').unwrap();
         let mut bridge = bench.scratch.name();
         if name != "bridge" {
-            // One of a user's has as much of its own id as there is room for.
+            // A user-defined network's bridge name ends with as much of the network ID as fits.
             bridge += &id[..MAX_INTERFACE_NAME_LEN - bridge.len()];
         }
         let path = Path::new("/sys/class/net").join(bridge).join("brif");
         let ports = std::fs::read_dir(&path).unwrap_or_else(|error| panic!("{path:?}: {error}"));
         let ports = ports.map(|entry| entry.unwrap().file_name().to_string_lossy().into_owned());
-        // The engine's own, by which it answers names, is there as long as the bridge.
+        // Ignore the engine's DNS veth, which exists as long as the bridge does.
         found.extend(ports.filter(|port| !port.starts_with("vethdns")));
     }
     found
 }
 
-/// A process and the keeper that it started.
+/// Returns the engine's PID and those of its children, such as the keeper.
 fn process_and_children(process: u32) -> Vec<u32> {
     let mut found = vec![process];
     for entry in std::fs::read_dir("/proc").unwrap().flatten() {
@@ -128,7 +126,7 @@ fn process_and_children(process: u32) -> Vec<u32> {
     found
 }
 
-/// Asks for all of them at the same time, and waits for the last answer.
+/// Runs `action` for all names concurrently and returns the time until the last one finishes.
 fn run_concurrently(names: &[String], action: impl Fn(&str) + Sync) -> Duration {
     let started = Instant::now();
     let barrier = std::sync::Barrier::new(names.len());
@@ -144,7 +142,7 @@ fn run_concurrently(names: &[String], action: impl Fn(&str) + Sync) -> Duration 
     started.elapsed()
 }
 
-/// The host port and the address of each.
+/// Returns each container's published host port and IP address.
 fn endpoints(api: &Api, names: &[String]) -> Vec<(u16, String)> {
     let endpoint = |name: &String| {
         let found = api
@@ -162,7 +160,7 @@ fn endpoints(api: &Api, names: &[String]) -> Vec<(u16, String)> {
     names.iter().map(endpoint).collect()
 }
 
-/// What these processes live in.
+/// Returns the namespace IDs of these containers.
 fn namespaces(api: &Api, names: &[String]) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     for name in names {
@@ -178,8 +176,8 @@ fn namespaces(api: &Api, names: &[String]) -> BTreeSet<String> {
     found
 }
 
-/// Those of these namespaces in which a process of the machine still is that was there at a moment, in seconds since the
-/// start of the machine. Numbers of namespaces come again: a later process may be in a new one.
+/// Returns those namespaces that still contain a process started by `cutoff` (seconds since boot). Later
+/// processes are ignored because namespace inode numbers are reused.
 fn namespaces_in_use(namespace_ids: &BTreeSet<String>, cutoff: f64) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     for entry in std::fs::read_dir("/proc").unwrap().flatten() {
@@ -197,7 +195,7 @@ fn namespaces_in_use(namespace_ids: &BTreeSet<String>, cutoff: f64) -> BTreeSet<
     found
 }
 
-/// When a process began, in seconds since the start of the machine.
+/// A process's start time, in seconds since boot.
 fn process_start_time(process: &Path) -> Option<f64> {
     let stat = std::fs::read_to_string(process.join("stat")).ok()?;
     let ticks: f64 = stat
@@ -215,7 +213,7 @@ fn uptime() -> f64 {
     text.split_whitespace().next().unwrap().parse().unwrap()
 }
 
-/// Creates all, half of them on the default network, half on a user's.
+/// Creates the containers, half on the default network and half on a user-defined one.
 fn create_all(api: &Api, names: &[String]) -> Duration {
     run_concurrently(names, |name| {
         let even = name.ends_with(['0', '2', '4', '6', '8']);
@@ -229,7 +227,7 @@ fn create_all(api: &Api, names: &[String]) -> Duration {
     })
 }
 
-/// Each has an address of its own, and serves at its port.
+/// Asserts that each container has a unique IP address and serves HTTP on its published port.
 fn assert_all_serving(api: &Api, names: &[String]) {
     let endpoints = endpoints(api, names);
     let distinct: BTreeSet<_> = endpoints.iter().map(|(_, address)| address).collect();
@@ -239,19 +237,19 @@ fn assert_all_serving(api: &Api, names: &[String]) {
         "each has an address of its own: {endpoints:?}"
     );
     for (port, address) in &endpoints {
-        let response = until("an answer of a container", TIMEOUT, || {
+        let response = until("a response from a container", TIMEOUT, || {
             request(([127, 0, 0, 1], *port).into(), "GET", "/index.html", &[], b"").ok()
         });
         assert_eq!(response.text(), "hello from the container\n", "{address}");
     }
 }
 
-/// Waits until the host is as before; fails when it does not become so.
+/// Waits until the host's resources match `before`, and fails on timeout.
 pub(crate) fn wait_for_baseline(before: &HostResources, capture: impl Fn() -> HostResources) {
     let mut after = capture();
     let deadline = Instant::now() + TIMEOUT;
-    // The kernel takes networks away a little later.
-    until("the host to be as before", 2 * TIMEOUT, || {
+    // The kernel tears down network namespaces asynchronously.
+    until("the host to return to its baseline", 2 * TIMEOUT, || {
         after = capture();
         (after == *before || Instant::now() > deadline).then_some(())
     });
@@ -260,13 +258,13 @@ pub(crate) fn wait_for_baseline(before: &HostResources, capture: impl Fn() -> Ho
 
 #[test]
 fn many_concurrent_containers_leak_nothing() {
-    if crate::skip_on_reference("what Berth's own process holds") {
+    if crate::skip_on_reference("resources held by the Berth process") {
         return;
     }
     let bench = TestBench::new();
     let api = Api::new(&bench);
     bench.docker.ok(&["network", "create", "many"]);
-    // The first one has the keeper started, and pages of the database made.
+    // Warm up: the first container starts the keeper and allocates database pages.
     bench
         .docker
         .ok(&["run", "--rm", "-p", "127.0.0.1::80", "app", "true"]);
@@ -293,7 +291,7 @@ fn many_concurrent_containers_leak_nothing() {
             .filter(|line| line.starts_with("cgroup"))
             .count()
     };
-    assert!(groups(&during) >= groups(&before) + count, "each has a group");
+    assert!(groups(&during) >= groups(&before) + count, "each has a cgroup");
     let elements = |host: &HostResources| host.table.matches("127.0.0.1").count();
     assert!(
         elements(&during) >= elements(&before) + count,
@@ -365,7 +363,7 @@ fn oom_kill_is_reported() {
     let bench = TestBench::new();
     let docker = &bench.docker;
     docker.ok(&["run", "-d", "--name", "beside", "app", "sleep", "1000"]);
-    // The first process itself is the hog here.
+    // Here the container's PID 1 is the process that exhausts memory.
     let hog = docker.run(&["run", "--name", "hog", "-m", "16m", "app", "tail", "/dev/zero"]);
     assert_eq!(hog.code, 137, "{}", hog.stderr);
     let format = "{{.State.OOMKilled}} {{.State.ExitCode}} {{.State.Status}}";
@@ -377,7 +375,7 @@ fn oom_kill_is_reported() {
         docker.ok(&["inspect", "--format", "{{.State.Status}}", "beside"]),
         "running"
     );
-    // A kill without need is not said to be one for memory.
+    // An ordinary SIGKILL is not reported as an OOM kill.
     docker.ok(&["kill", "beside"]);
     docker.ok(&["wait", "beside"]);
     assert_eq!(
@@ -405,11 +403,11 @@ fn log_flood_stays_within_size_limit() {
     let size = || -> u64 {
         let entries = std::fs::read_dir(&dir).unwrap().flatten();
         let logs = entries.filter(|entry| entry.file_name().to_string_lossy().contains("-json.log"));
-        // A file may be renamed between the listing and the look.
+        // A log file may be rotated between the directory listing and the `stat`.
         logs.filter_map(|entry| Some(entry.metadata().ok()?.len())).sum()
     };
     let mut renamed = BTreeSet::new();
-    until("ten full files", TIMEOUT, || {
+    until("ten log rotations", TIMEOUT, || {
         use std::os::unix::fs::MetadataExt;
         assert!(size() < 250_000, "{} bytes of logs", size());
         renamed.extend(std::fs::metadata(format!("{path}.1")).map(|file| (file.ino(), file.mtime_nsec())));
@@ -421,7 +419,7 @@ fn log_flood_stays_within_size_limit() {
     let numbers: Vec<u32> = kept.lines().map(|line| line.parse().unwrap()).collect();
     assert!(
         numbers.windows(2).all(|pair| pair[1] == pair[0] % 1000 + 1),
-        "what is kept has no gap"
+        "the retained log has no gap"
     );
     docker.ok(&["rm", "flood"]);
     bench.finish();
@@ -433,14 +431,14 @@ fn container_ignoring_sigterm_is_killed_after_timeout() {
     let docker = &bench.docker;
     let script = "trap '' TERM; echo ready; while true; do sleep 1; done";
     docker.ok(&["run", "-d", "--name", "deaf", "app", "sh", "-c", script]);
-    until("it to be deaf", TIMEOUT, || {
+    until("the container to ignore SIGTERM", TIMEOUT, || {
         (docker.ok(&["logs", "deaf"]) == "ready").then_some(())
     });
     let started = Instant::now();
     docker.ok(&["stop", "-t", "2", "deaf"]);
     assert!(
         started.elapsed() >= Duration::from_secs(2),
-        "it got the time that it was given"
+        "the container gets its full stop timeout"
     );
     assert_eq!(
         docker.ok(&["inspect", "--format", "{{.State.ExitCode}}", "deaf"]),
@@ -466,7 +464,7 @@ fn layer_with_many_files_is_imported_intact() {
         format!("ls /crowd/* | grep -c '^f'; cat /crowd/{last}/f99; echo new > /crowd/5/f5; cat /crowd/5/f5");
     let output = docker.ok(&["run", "--name", "one", "crowd", "sh", "-c", &script]);
     assert_eq!(output, format!("{count}\nfile {}\nnew", count - 1));
-    // The next container has the image's own files.
+    // A new container sees the image's unmodified files.
     assert_eq!(
         docker.ok(&["run", "--rm", "crowd", "cat", "/crowd/5/f5"]),
         "file 505"
@@ -492,7 +490,7 @@ fn layer_with_many_files_is_imported_intact() {
     bench.finish();
 }
 
-/// The test's root file system with many files more, as an archive.
+/// Creates a tar archive of the test root filesystem plus many extra files.
 fn many_files_rootfs(bench: &TestBench) -> std::fs::File {
     let (root, archive) = (bench.scratch.join("crowd"), bench.scratch.join("crowd.tar"));
     std::fs::create_dir(&root).unwrap();

@@ -1,8 +1,8 @@
-//! A client on a terminal of its own, as a person has it.
+//! Runs a client in a pseudo-terminal, as an interactive user would.
 
 use std::time::Duration;
 
 pub(crate) use berth_harness::PtyClient;
 
-/// Longest wait for a client that somebody types to.
+/// Timeout for an interactive client.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);

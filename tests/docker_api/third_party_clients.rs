@@ -1,4 +1,4 @@
-//! Requests as other programs send them, where those differ from docker's own client.
+//! Requests from third-party clients, where they differ from the Docker CLI's.
 
 use berth_harness::{Response, request_unix};
 use serde_json::{Value, json};
@@ -12,7 +12,7 @@ fn post(bench: &TestBench, target: &str, body: &Value) -> Response {
     request_unix(&bench.engine.socket(), "POST", target, &JSON, body.as_bytes()).unwrap()
 }
 
-/// Ansible, molecule and Ruby's client send an empty object.
+/// Ansible, Molecule and the Ruby client send `{}` as the body of the start request.
 fn check_start_accepts_empty_object(bench: &TestBench) {
     bench
         .docker
@@ -25,7 +25,8 @@ fn check_start_accepts_empty_object(bench: &TestBench) {
     bench.docker.ok(&["rm", "-f", "started"]);
 }
 
-/// `docker network inspect $(docker network ls -q)`, and what Prometheus looks up of a container on the host's network.
+/// Covers `docker network inspect $(docker network ls -q)` and Prometheus's network lookup for a host-network
+/// container.
 fn check_listed_network_ids_resolve(bench: &TestBench) {
     let docker = &bench.docker;
     for args in [
@@ -66,7 +67,7 @@ fn check_listed_network_ids_resolve(bench: &TestBench) {
     }
 }
 
-/// Builders of images commit with a configuration of their own.
+/// Image builders send their own config with the commit request.
 fn check_commit_merges_config(bench: &TestBench) {
     let create = [
         "create",
@@ -101,7 +102,7 @@ fn check_commit_merges_config(bench: &TestBench) {
     bench.docker.ok(&["rm", "source"]);
 }
 
-/// docker-squash leaves after the head of the answer, and asks for no progress.
+/// docker-squash disconnects after the response headers and does not request progress output.
 fn check_load_responds_without_progress(bench: &TestBench) {
     let archive = bench.scratch.join("made.tar");
     bench

@@ -1,4 +1,4 @@
-//! The commands of the introduction, as a person types them.
+//! The commands from the introduction, run as a user would type them.
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -119,7 +119,7 @@ fn exit_codes_reach_the_caller() {
                 .run(&["run", "--rm", "app", "sh", "-c", "kill -9 $$; sleep 9"])
                 .code,
             0,
-            "pid 1 is immune to itself"
+            "pid 1 cannot SIGKILL itself"
         );
         let missing = docker.run(&["run", "--rm", "app", "nosuch"]);
         assert_eq!(missing.code, 127, "{}", missing.stderr);
@@ -133,7 +133,7 @@ fn exit_codes_reach_the_caller() {
         assert_eq!(
             docker.ok(&["ps", "-aq"]),
             "",
-            "--rm also removes what could not start"
+            "--rm also removes containers that failed to start"
         );
     });
 }

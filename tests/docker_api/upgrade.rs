@@ -1,4 +1,4 @@
-//! What an earlier engine has left opens whole: `data/engine-1.tar.gz` was written by an engine at commit c8a7093.
+//! A data directory from an older engine loads intact: `data/engine-1.tar.gz` was written at commit c8a7093.
 
 use std::path::Path;
 use std::process::Command;
@@ -13,7 +13,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
 fn data_directory_of_older_engine_loads_intact() {
-    if skip_on_reference("they are Berth's") {
+    if skip_on_reference("Berth's data directory") {
         return;
     }
     let scratch = Scratch::new();

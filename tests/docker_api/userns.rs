@@ -1,4 +1,4 @@
-//! Containers with users of their own: what their root is outside, and what it cannot do there.
+//! User namespaces: which host user container root maps to, and what it cannot do on the host.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,13 +17,13 @@ use crate::{TestBench, skip_on_reference};
 pub(crate) const FIRST_HOST_ID: u32 = 1_000_000;
 const ID_RANGE: &str = "1000000+65536";
 
-/// Where images, containers and volumes of the range are, below the data directory.
+/// Subdirectory of the data directory that holds the images, containers and volumes for this ID range.
 const REMAPPED_DATA_DIR: &str = "1000000.1000000";
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Nothing of this can be done on a dockerd, which was not told of any users.
-pub(crate) const SKIP_REASON: &str = "the users of containers are a setting of the daemon";
+/// These tests cannot run on the reference dockerd, which is started without user namespace remapping.
+pub(crate) const SKIP_REASON: &str = "user namespaces are a daemon setting";
 
 pub(crate) fn start_with_userns() -> TestBench {
     TestBench::start(&["--userns-range", ID_RANGE], |clients| {
@@ -31,7 +31,8 @@ pub(crate) fn start_with_userns() -> TestBench {
     })
 }
 
-/// What docker says to words with blanks between them, and a script for the shell unless it is empty.
+/// Runs `docker` with space-separated arguments and returns its output. Appends `sh -c script` unless
+/// `script` is empty.
 pub(crate) fn docker(bench: &TestBench, args: &str, script: &str) -> String {
     let mut args: Vec<&str> = args.split_whitespace().collect();
     if !script.is_empty() {
@@ -60,7 +61,7 @@ fn pid(bench: &TestBench, name: &str) -> String {
     docker(bench, &format!("inspect -f {{{{.State.Pid}}}} {name}"), "")
 }
 
-/// What a container has written, on disk.
+/// Host path of the container's overlay upper directory.
 pub(crate) fn upper_dir(bench: &TestBench, name: &str) -> PathBuf {
     let format = "{{.GraphDriver.Data.UpperDir}}";
     PathBuf::from(bench.docker.ok(&["inspect", "-f", format, name]))
@@ -93,7 +94,7 @@ fn status_field(pid: &str, field: &str) -> String {
         .to_owned()
 }
 
-/// Owner and mode of everything below a directory.
+/// Recursively collects the UID, GID and mode of everything under a directory.
 fn collect_owners(dir: &Path, owners: &mut BTreeMap<PathBuf, (u32, u32, u32)>) {
     for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
@@ -140,7 +141,7 @@ fn container_root_maps_to_unprivileged_host_user() {
         (FIRST_HOST_ID, FIRST_HOST_ID)
     );
     assert_eq!(owner(&upper_dir(&bench, "box")), (FIRST_HOST_ID, FIRST_HOST_ID));
-    // Inside it is all as ever.
+    // Inside the container, the files still appear to be owned by root.
     let script = "ls -ln /written /bin/busybox /etc/hosts | busybox awk '{print $3\":\"$4}'";
     assert_eq!(docker(&bench, "exec box", script), "0:0\n0:0\n0:0");
     let container_dir = data_dir.join("containers").join(&id);
@@ -152,7 +153,7 @@ fn container_root_maps_to_unprivileged_host_user() {
         );
     }
     assert_eq!(owner(&container_dir.join(format!("{id}-json.log"))), (0, 0));
-    // A second one has users of the same numbers, and a namespace of its own.
+    // A second container gets the same ID mapping in a separate user namespace.
     docker(&bench, "run -d --name next app sleep 1000", "");
     assert_ne!(
         namespace(&process, "user"),
@@ -166,7 +167,8 @@ fn container_root_maps_to_unprivileged_host_user() {
     bench.finish();
 }
 
-/// Tries of somebody with every capability and without a filter: what is left are the users.
+/// Privileged operations, attempted with all capabilities and no seccomp filter, so that only the user
+/// namespace stops them.
 const PRIVILEGED_OPERATIONS_SCRIPT: &str = "cat /host/open; \
     try() { if \"$@\" > /tmp/out 2>&1; then echo DONE \"$@\"; fi; }; \
     try cat /host/secret; \
@@ -208,9 +210,9 @@ fn container_capabilities_do_not_apply_to_the_host() {
     assert_eq!(fs::read_to_string("/proc/sys/kernel/panic").unwrap(), panic);
     assert_eq!(fs::read_to_string(host.join("secret")).unwrap(), "of root");
     assert_eq!(owner(&host.join("open")), (0, 0));
-    assert_eq!(owner(&host), (0, 0), "what is mounted stays the host's");
+    assert_eq!(owner(&host), (0, 0), "a bind mount keeps its host owner");
     assert_eq!(owner(&host.join("shared/file")), (FIRST_HOST_ID, FIRST_HOST_ID));
-    // With the host's users two of them do something, so they mean something.
+    // Control: with `--userns host`, two of these operations succeed, so the test is meaningful.
     let script = "cat /host/secret && mknod /tmp/null c 1 3 && echo ' made'";
     let output = docker(&bench, &format!("{bind} --userns host app"), script);
     assert_eq!(output, "of root made");
@@ -242,7 +244,7 @@ fn exec_joins_the_user_namespace() {
     assert_eq!(owner(&file), (FIRST_HOST_ID + 1000, FIRST_HOST_ID + 1000));
     let script = "mknod /tmp/n c 1 3 2>/dev/null; ls /tmp";
     assert_eq!(docker(&bench, "exec --privileged box", script), "file");
-    // Terminals, of the container's and of an added process.
+    // Check TTY ownership for both `run` and `exec`.
     for user in ["0", "1000"] {
         let script = "busybox tty; ls -ln /dev/pts/0 | busybox awk '{print $3\":\"$4}'; echo x > /dev/tty";
         let expected = format!("/dev/pts/0\n{user}:5\nx");
@@ -297,7 +299,8 @@ fn userns_host_disables_remapping() {
     bench.finish();
 }
 
-/// Whoever starts the engine with other users, or none, is told of what runs; nothing is done to it.
+/// An engine started with a different ID range, or none, must fail and report the running containers without
+/// touching them.
 fn assert_other_id_ranges_rejected(bench: &TestBench) {
     let path = |name: &str| bench.scratch.join(name).to_string_lossy().into_owned();
     let (data, run, socket) = (path("engine"), path("run"), path("other.sock"));
@@ -348,7 +351,7 @@ fn containers_survive_restart_and_id_range_change_is_rejected() {
         owner(&upper_dir(&bench, "again").join("times")),
         (FIRST_HOST_ID, FIRST_HOST_ID)
     );
-    // Its first process is killed: the policy starts it again.
+    // Kill the container's PID 1; the restart policy restarts it.
     let before = pid(&bench, "again");
     kill(Pid::from_raw(before.parse().unwrap()), Signal::SIGKILL).unwrap();
     until("another process", TIMEOUT, || {
@@ -373,7 +376,7 @@ fn invalid_userns_flags_fail_before_any_change() {
     for (flags, expected) in [
         (remap("there-is-no-such-user"), missing("there-is-no-such-user")),
         (remap(&unknown_uid), missing(&unknown_uid)),
-        ("--userns-range 0+65536".to_owned(), message("root of the host")),
+        ("--userns-range 0+65536".to_owned(), message("the host's root id")),
         ("--userns-range 100000+10".to_owned(), message("65536")),
         ("--userns-range 100000:65536".to_owned(), message("FIRST+COUNT")),
         (
@@ -392,5 +395,5 @@ fn invalid_userns_flags_fail_before_any_change() {
             );
         }
     }
-    assert!(!data.exists(), "nothing was made");
+    assert!(!data.exists(), "nothing was created");
 }

@@ -1,4 +1,4 @@
-//! Containers with users of their own: whose their files are, on disk and in archives, and what else they have.
+//! User namespaces: file ownership on disk and in archives, plus volumes, devices and networks.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use crate::ports::wait_for_http;
 use crate::userns::{FIRST_HOST_ID, SKIP_REASON, docker, owner, start_with_userns, upper_dir, wait_for_file};
 use crate::{TestBench, skip_on_reference};
 
-/// `owner/group name` of every entry of an archive that docker writes to its output.
+/// Runs a `docker` command that writes a tar archive to stdout, and returns `owner/group name` for each entry.
 fn tar_listing(bench: &TestBench, tokens: &str) -> Vec<String> {
     let tokens: Vec<&str> = tokens.split_whitespace().collect();
     let output = bench.docker.command(&tokens).output().unwrap();
@@ -31,7 +31,7 @@ fn tar_listing(bench: &TestBench, tokens: &str) -> Vec<String> {
     text.lines().map(line).collect()
 }
 
-/// What is copied out of and into a container, exported, listed as changed and committed.
+/// Asserts that `cp` in both directions, `export`, `diff` and `commit` use the IDs seen inside the container.
 fn assert_container_side_owners(bench: &TestBench, name: &str, host_dir: &Path) {
     let owners = tar_listing(bench, &format!("cp {name}:/own -"));
     assert_eq!(
@@ -102,7 +102,7 @@ fn files_have_the_owners_that_the_container_sees() {
     docker(&bench, "start still", "");
     let script = "cat /in/file /data/file; ls -ln /in/file | busybox awk '{print $3\":\"$4}'";
     assert_eq!(docker(&bench, "exec still", script), "contentcontent1000:2000");
-    // The other way round.
+    // With `--userns host`, IDs are not shifted on disk.
     docker(&bench, "run -d --name host --userns host app", setup);
     assert_eq!(owner(&wait_for_file(&bench, "host", "own/app")), (1000, 2000));
     wait_for_file(&bench, "host", "ready");
@@ -114,7 +114,7 @@ fn files_have_the_owners_that_the_container_sees() {
     bench.finish();
 }
 
-/// Whoever has a capability by a file has it inside only, and every copy of the file gives it.
+/// A file capability applies only inside the user namespace, and survives `cp` and `commit`.
 #[test]
 fn file_capabilities_survive_copy_and_commit() {
     if skip_on_reference(SKIP_REASON) {
@@ -124,7 +124,7 @@ fn file_capabilities_survive_copy_and_commit() {
     let tree = bench.scratch.join("tree");
     fs::create_dir(&tree).unwrap();
     fs::copy("/bin/busybox", tree.join("busybox")).unwrap();
-    // Of Debian's libcap2-bin.
+    // `setcap` comes from Debian's libcap2-bin package.
     let mut setcap = Command::new("/sbin/setcap");
     let set = setcap.arg("cap_net_raw=ep").arg(tree.join("busybox")).status();
     assert!(set.unwrap().success());
@@ -192,14 +192,14 @@ fn volumes_and_devices_work_with_userns() {
         (cat /proc/kcore || echo hidden) 2>/dev/null; cat /proc/keys | busybox wc -c";
     let output = docker(&bench, &format!("run --rm {flags} app"), script);
     assert_eq!(output, "name\n10000\n1\n1000\nno\nhidden\n0");
-    // A directory of the host that is made for the container.
+    // A missing bind mount source is created and owned by the remapped root.
     let created = bench.scratch.join("made/for/it");
     let bind = format!("run --rm -v {}:/v app touch /v/x", created.display());
     docker(&bench, &bind, "");
     for path in [&created, &bench.scratch.join("made"), &created.join("x")] {
         assert_eq!(owner(path), (FIRST_HOST_ID, FIRST_HOST_ID), "{}", path.display());
     }
-    // A part of procfs that is the user's own.
+    // A user-supplied file can be bind-mounted over a procfs entry.
     let fake_uptime = bench.scratch.join("uptime");
     fs::write(&fake_uptime, "made up\n").unwrap();
     let bind = format!(
@@ -222,7 +222,7 @@ fn networking_works_with_userns() {
     let flags = format!("run -d --name web --ipc shareable -p {address}:80 {server}");
     docker(&bench, &flags, "");
     wait_for_http(&address);
-    // By name, over a network that somebody made, which a running container has joined.
+    // Reach the container by name over a user-defined network that it joined while running.
     docker(&bench, "network create net", "");
     docker(&bench, "network connect net web", "");
     let script = "wget -q -O - http://web/index.html";

@@ -1,4 +1,4 @@
-//! Volumes that are mounted from elsewhere, as compose files have them: a directory of the host, memory.
+//! Volumes with `local` driver options, as used in Compose files: a bind-mounted host directory or a tmpfs.
 
 use std::fs;
 
@@ -52,11 +52,12 @@ fn volume_can_bind_a_host_directory() {
         "echo inside > /d/file",
     ]);
     assert_eq!(fs::read_to_string(host_dir.join("file")).unwrap(), "inside\n");
-    assert_eq!(mounts_below(&volumes), 0, "nobody has it any more");
+    assert_eq!(mounts_below(&volumes), 0, "an unused volume is unmounted");
     docker
         .run(&["run", "--rm", "-v", "still:/d", "app", "touch", "/d/new"])
         .assert_fails("Read-only");
-    // Files go in and out while the container is stopped, and an engine that comes back knows who has what.
+    // `docker cp` works while the container is stopped, and a restarted engine still knows which containers
+    // use the volume.
     docker.ok(&["create", "--name", "box", "-v", "host:/d", "app", "sleep", "1000"]);
     fs::write(bench.scratch.join("copied"), "by cp\n").unwrap();
     docker.ok(&[
@@ -75,7 +76,7 @@ fn volume_can_bind_a_host_directory() {
     docker.ok(&["volume", "rm", "host", "still"]);
     assert!(
         host_dir.join("file").exists(),
-        "a removed volume leaves what was mounted in it"
+        "removing the volume keeps the host directory's files"
     );
     bench.finish();
 }
@@ -102,7 +103,7 @@ fn tmpfs_volume_is_shared_while_in_use() {
     assert_eq!(docker.ok(&other), "a\n7");
     docker.ok(&["rm", "-f", "one"]);
     docker.run(&other).assert_fails("/m/a");
-    // What a compose file says stands in the mount.
+    // Compose passes the driver options as part of the mount.
     let mount = "type=volume,source=made,target=/m,volume-opt=type=tmpfs,volume-opt=device=tmpfs,volume-opt=o=size=2m";
     let size = docker.ok(&[
         "run",

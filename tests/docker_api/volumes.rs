@@ -1,4 +1,4 @@
-//! Volumes: named, without a name, of the image, of other containers; binds and their options; `--mount`.
+//! Named, anonymous and image volumes, `--volumes-from`, bind mounts and their options, and `--mount`.
 
 use std::fs;
 use std::path::Path;
@@ -11,7 +11,7 @@ fn volumes(bench: &TestBench) -> Vec<String> {
     list.lines().map(ToOwned::to_owned).collect()
 }
 
-/// Runs a script and gives what it prints.
+/// Runs a script in a new container and returns its output.
 fn sh(bench: &TestBench, flags: &[&str], script: &str) -> String {
     bench
         .docker
@@ -96,7 +96,7 @@ fn volume_is_populated_from_image_and_outlives_container() {
     );
     assert_eq!(copied, "hello from the container");
     assert_eq!(sh(&bench, &["-v", "web:/srv"], "ls /srv"), "index.html\nmore");
-    // What is there is not written over, and nothing is copied when that is not wanted.
+    // Existing volume contents are not overwritten, and `nocopy` disables the copy from the image.
     sh(&bench, &["-v", "own:/x"], "echo own > /x/index.html");
     assert_eq!(sh(&bench, &["-v", "own:/www"], "cat /www/index.html"), "own");
     assert_eq!(sh(&bench, &["-v", "bare:/www:nocopy"], "ls /www"), "");
@@ -108,7 +108,7 @@ fn volume_is_populated_from_image_and_outlives_container() {
         ),
         "refused"
     );
-    // Owner and mode of the directory come with it.
+    // The volume inherits the owner and mode of the image's directory.
     assert_eq!(
         sh(&bench, &["-v", "tmp:/tmp"], "ls -ld /tmp | head -c 10"),
         "drwxrwxrwt"
@@ -124,10 +124,10 @@ fn anonymous_volumes_are_removed_with_container_only_on_request() {
     let bench = TestBench::new();
     let docker = &bench.docker;
     sh(&bench, &["-v", "/data"], "touch /data/x");
-    assert_eq!(volumes(&bench), [""; 0], "--rm takes them along");
+    assert_eq!(volumes(&bench), [""; 0], "--rm removes anonymous volumes");
     docker.ok(&["run", "--name", "keeps", "-v", "/data", "app", "touch", "/data/x"]);
     assert_eq!(volumes(&bench).len(), 1);
-    // A second run finds the same volume.
+    // Restarting the container reuses its anonymous volume.
     docker.ok(&["start", "-a", "keeps"]);
     let format = "{{range .Mounts}}{{.Type}} {{.Name}} {{.Destination}} {{.RW}}{{end}}";
     let shown = docker.ok(&["inspect", "--format", format, "keeps"]);
@@ -250,7 +250,7 @@ fn bind_volume_and_tmpfs_mount_options_work() {
         &["create", "-v", "one:/a", "-v", "two:/a", "app", "true"],
         "Duplicate mount point",
     );
-    // A bind over the system's own places is refused.
+    // A bind mount over a protected path such as `/proc/sys` is rejected.
     assert_fails(
         &bench,
         &["run", "--rm", "-v", "/tmp:/proc/sys", "app", "true"],
@@ -260,7 +260,7 @@ fn bind_volume_and_tmpfs_mount_options_work() {
     bench.finish();
 }
 
-/// A file system in memory on a directory of the host, whose mounts are passed on.
+/// A tmpfs mounted on a host directory with shared propagation.
 struct SharedMount<'a>(&'a Path);
 
 impl<'a> SharedMount<'a> {
@@ -275,7 +275,7 @@ impl<'a> SharedMount<'a> {
 
 impl Drop for SharedMount<'_> {
     fn drop(&mut self) {
-        // With all that has been mounted in it.
+        // Unmount recursively, including submounts.
         drop(Command::new("umount").arg("-R").arg(self.0).status());
     }
 }
@@ -322,7 +322,7 @@ fn mount_propagation_follows_the_requested_mode() {
         ),
         ("file", "", "file")
     );
-    // Back to the host only what is shared.
+    // Only `rshared` propagates mounts back to the host.
     bench.docker.ok(&["exec", "shared", "mkdir", "/a/back"]);
     bench
         .docker
@@ -352,7 +352,7 @@ fn mount_propagation_follows_the_requested_mode() {
     bench.finish();
 }
 
-/// Takes a mount away at the end.
+/// Unmounts a path on drop.
 struct UnmountGuard(std::path::PathBuf);
 
 impl Drop for UnmountGuard {

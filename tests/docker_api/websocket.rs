@@ -1,4 +1,4 @@
-//! A console in a browser: the streams of a container by a web socket.
+//! Attaching to a container over a WebSocket, as a browser console does.
 
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use crate::TestBench;
 
-/// Longest wait for an answer.
+/// Timeout for a response.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn open_websocket(bench: &TestBench, origin: &str) -> (UnixStream, String) {
     let mut stream = UnixStream::connect(bench.engine.socket()).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-    // The key and its answer are the example of RFC 6455.
+    // The key and its accept value are the example from RFC 6455.
     let request = format!(
         "GET /v1.41/containers/box/attach/ws?stream=1&stdin=1&stdout=1&stderr=1 HTTP/1.1\r\nHost: engine\r\n\
          Origin: {origin}\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
@@ -33,7 +33,7 @@ fn open_websocket(bench: &TestBench, origin: &str) -> (UnixStream, String) {
     (stream, String::from_utf8(headers).unwrap().to_lowercase())
 }
 
-/// The bytes of short messages until some words have come.
+/// Reads short WebSocket frames until their text contains `expected`.
 fn read_until(stream: &mut UnixStream, expected: &str) {
     const BINARY: u8 = 0x82;
     let mut text = String::new();

@@ -1,5 +1,5 @@
-//! Users and roles over time: restarts, images, watches that outlive a right, locks, floods of wrong passwords, and documents
-//! that nobody meant. What one request after the other shows stands in the case files.
+//! v2 users and roles over time: restarts, snapshots, watches after a permission is revoked, locks, floods of
+//! wrong passwords, and malformed JSON. Simple request sequences are covered by the case files.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -11,15 +11,15 @@ use berth_harness::{
 
 use crate::{Member, on_berth, reference_only};
 
-/// `root:pw`.
+/// Basic auth header for `root:pw`.
 const ROOT_AUTH: (&str, &str) = ("Authorization", "Basic cm9vdDpwdw==");
-/// `root:bad`.
+/// Basic auth header for `root:bad`.
 const WRONG_AUTH: (&str, &str) = ("Authorization", "Basic cm9vdDpiYWQ=");
-/// `alice:pw`.
+/// Basic auth header for `alice:pw`.
 const ALICE_AUTH: (&str, &str) = ("Authorization", "Basic YWxpY2U6cHc=");
 const FORM_CONTENT_TYPE: (&str, &str) = ("Content-Type", "application/x-www-form-urlencoded");
 
-/// For waits on a busy machine, behind all hashes that were asked for before.
+/// Long enough for a request queued behind all pending password hashes on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(240);
 
 fn send(
@@ -43,7 +43,8 @@ fn assert_success(response: &Response) {
     );
 }
 
-/// A store with root, alice, who may do what the pattern says, and no guest.
+/// Enables auth with the users `root` and `alice`, grants `alice` read and write access to `pattern`, and
+/// removes the guest role.
 pub(crate) fn enable_auth(address: SocketAddr, pattern: &str) {
     let role =
         format!(r#"{{"role":"r","permissions":{{"kv":{{"read":["{pattern}"],"write":["{pattern}"]}}}}}}"#);
@@ -56,7 +57,7 @@ pub(crate) fn enable_auth(address: SocketAddr, pattern: &str) {
     assert_success(&send(address, "DELETE", "/v2/auth/roles/guest", &[ROOT_AUTH], ""));
 }
 
-/// Whether a store is guarded as by [`enable_auth`] with `/a/*`.
+/// Asserts that the store enforces the permissions set by [`enable_auth`] with `/a/*`.
 fn assert_auth_enforced(address: SocketAddr) {
     for (target, credentials, status) in [
         ("/v2/keys/a/k", &[][..], 401),
@@ -100,7 +101,7 @@ fn users_and_roles_survive_restart() {
     store.kill();
     store.restart();
     assert_auth_enforced(store.address());
-    // Enough for a snapshot, which is all that the next start has of the beginning.
+    // Write enough to trigger a snapshot, so that the next start must restore the auth data from it.
     for _ in 0..200 {
         assert_success(&send(
             store.address(),
@@ -127,7 +128,7 @@ fn users_and_roles_survive_restart() {
     );
 }
 
-/// More than the entries that are kept behind an image.
+/// More entries than the Raft log retains after a snapshot.
 const MISSED_ENTRIES: usize = 6_400;
 const WRITERS: usize = 16;
 
@@ -156,12 +157,12 @@ fn lagging_member_gets_users_and_roles_from_snapshot() {
     });
     cluster.resume(lagging);
     let log = || cluster.log(lagging).matches("snapshot received").count();
-    until("an image", TIMEOUT, || (log() > 0).then_some(()));
+    until("a snapshot", TIMEOUT, || (log() > 0).then_some(()));
     cluster.wait_healthy(lagging);
     for member in cluster.clients() {
         assert_auth_enforced(member);
     }
-    // A follower passes changes on, and follows them itself.
+    // A follower forwards auth changes to the leader and applies them itself.
     let change = r#"{"role":"r","grant":{"kv":{"read":["/b"]}}}"#;
     assert_success(&send(
         cluster.client(lagging),
@@ -183,7 +184,7 @@ fn wrong_password_flood_does_not_delay_valid_clients() {
         let address = member.address();
         enable_auth(address, "/a/*");
         assert_success(&send(address, "PUT", "/v2/keys/a/k", &[ALICE_AUTH], "value=1"));
-        // Both were right before, and are let in without another hash.
+        // The passwords of `root` and `alice` are cached once verified, so they need no further hashing.
         assert_auth_enforced(address);
         let (rejected, finished) = (AtomicUsize::new(0), AtomicBool::new(false));
         let mut latencies = Vec::new();
@@ -198,7 +199,7 @@ fn wrong_password_flood_does_not_delay_valid_clients() {
                     })
                 })
                 .collect();
-            until("the first refusal", TIMEOUT, || {
+            until("the first rejection", TIMEOUT, || {
                 (rejected.load(Ordering::Relaxed) > 0).then_some(())
             });
             while !finished.load(Ordering::Relaxed) {
@@ -214,12 +215,12 @@ fn wrong_password_flood_does_not_delay_valid_clients() {
         assert_eq!(rejected.load(Ordering::Relaxed), flood_size);
         assert!(
             latencies.len() > 20,
-            "only {} requests beside the flood",
+            "only {} requests during the flood",
             latencies.len()
         );
-        // Alone they take a millisecond, behind the hashes of the flood they would take as long as it does.
+        // A request normally takes a millisecond; queued behind the flood's hashes it would take as long as the flood.
         let (p99, flood) = (latencies[latencies.len() * 99 / 100], started.elapsed());
-        assert!(p99 < flood / 3, "{p99:?} beside a flood of {flood:?}");
+        assert!(p99 < flood / 3, "{p99:?} during a flood of {flood:?}");
     });
 }
 
@@ -228,14 +229,18 @@ fn watch_closes_when_permission_is_revoked() {
     on_berth(|member| {
         let address = member.address();
         let target = "/v2/keys/w?wait=true&stream=true&recursive=true";
-        // Opened while everybody may do everything.
+        // Open the watch before auth is enabled.
         let mut stream = Stream::open(address, target);
         assert_success(&send(address, "PUT", "/v2/keys/w", &[], "value=1"));
         assert!(stream.chunk().unwrap().contains("\"value\":\"1\""));
         enable_auth(address, "/w*");
         assert_success(&send(address, "PUT", "/v2/keys/w", &[ALICE_AUTH], "value=secret"));
-        assert_eq!(stream.chunk(), None, "the guest is gone, and may not see it");
-        // alice's own, with her name and password in a request of its own making.
+        assert_eq!(
+            stream.chunk(),
+            None,
+            "the guest role was removed, so the watch must close"
+        );
+        // Now watch as `alice`, using a hand-written request with her credentials.
         let mut socket = watch_as_alice(address, target);
         assert_success(&send(address, "PUT", "/v2/keys/w", &[ALICE_AUTH], "value=2"));
         assert!(read_once(&mut socket).contains("\"value\":\"2\""));
@@ -253,7 +258,7 @@ fn watch_closes_when_permission_is_revoked() {
     });
 }
 
-/// A stream of alice's.
+/// Opens a streaming watch as `alice`.
 fn watch_as_alice(address: SocketAddr, target: &str) -> std::net::TcpStream {
     use std::io::Write as _;
     let mut socket = std::net::TcpStream::connect(address).unwrap();
@@ -268,7 +273,7 @@ fn watch_as_alice(address: SocketAddr, target: &str) -> std::net::TcpStream {
     socket
 }
 
-/// What comes next.
+/// Returns the data from one socket read.
 fn read_once(socket: &mut std::net::TcpStream) -> String {
     use std::io::Read as _;
     let mut bytes = [0; 4 << 10];
@@ -276,7 +281,7 @@ fn read_once(socket: &mut std::net::TcpStream) -> String {
     String::from_utf8_lossy(&bytes[..count]).into_owned()
 }
 
-/// What comes until the answer's end; the connection stays open behind it.
+/// Reads to the end of the chunked response; the connection stays open.
 fn read_to_last_chunk(socket: &mut std::net::TcpStream) -> String {
     let mut text = String::new();
     while !text.ends_with("0\r\n\r\n") {
@@ -348,7 +353,7 @@ fn berth_backup_endpoint_requires_root() {
     });
 }
 
-/// Changed documents, sent to a store.
+/// Sends mutated user and role JSON to the store.
 #[test]
 fn malformed_auth_json_is_handled_safely() {
     on_berth(|member| {
@@ -383,7 +388,7 @@ fn assert_safe_response(member: &Member, target: &str, document: &str) {
     );
     let json: serde_json::Value = serde_json::from_slice(&response.body).unwrap();
     assert!(json.is_object(), "{document}: {text}");
-    assert!(!text.contains("$2"), "a hash was told: {text}");
+    assert!(!text.contains("$2"), "a password hash leaked: {text}");
 }
 
 #[test]

@@ -1,7 +1,7 @@
-//! The time of a refusal tells nothing: a name that is nobody's, a wrong password and a right one cost the same hash.
+//! Authentication timing leaks nothing: an unknown user, a wrong password and a correct password each cost one hash.
 //!
-//! What is compared is processor time, and of each kind the least: a busy machine makes requests wait, and their work a little
-//! longer, but never shorter than the hash.
+//! The test compares the minimum CPU time of each case. A busy machine delays requests and adds some CPU
+//! time, but never makes one cheaper than the hash.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,20 +15,22 @@ use crate::{Member, on_berth, print_summary};
 const TIMEOUT: Duration = Duration::from_secs(60);
 const FORM_CONTENT_TYPE: (&str, &str) = ("Content-Type", "application/x-www-form-urlencoded");
 
-/// Rounds before the times are compared for the first time, and after which they must have come together.
+/// Rounds before the first comparison, and the round by which the times must have converged.
 const MIN_ROUNDS: usize = 6;
 const MAX_ROUNDS: usize = 250;
-/// How far the shortest times may be apart. The whole of a hash is what has to be hidden, and a share of it would show.
+/// Maximum ratio between the cases' minimum times. Tight enough to detect a fraction of a hash, although a
+/// whole hash is what must be hidden.
 const MAX_TIME_RATIO: f64 = 1.12;
-/// Without a hash a request takes far less than this share of one with it, so that the comparison sees hashes.
+/// A request without a hash must take less than this fraction of one with a hash, which proves that the test
+/// measures hashing.
 const MAX_NO_HASH_FRACTION: f64 = 0.5;
 
-/// Whose credentials a request shows.
+/// The kinds of credentials that are compared.
 const CREDENTIAL_KINDS: [&str; 5] = [
-    "a name that is nobody's",
+    "an unknown user",
     "a wrong password",
     "the right password, for the first time",
-    "a name that is nobody's, with an empty password",
+    "an unknown user, with an empty password",
     "a wrong password that is too long",
 ];
 
@@ -66,14 +68,14 @@ fn assert_success(response: &Response) {
     assert!(matches!(response.status, 200 | 201), "{}", response.text());
 }
 
-/// Passwords count from now on.
+/// Creates `root` and enables authentication.
 fn enable_auth(address: SocketAddr) {
     let root = r#"{"user":"root","password":"pw"}"#;
     assert_success(&send(address, "PUT", "/v2/auth/users/root", &[], root));
     assert_success(&send(address, "PUT", "/v2/auth/enable", &[], ""));
 }
 
-/// A user whose password nobody has shown yet.
+/// Adds a new user, whose password is not in the verification cache yet.
 fn add_user(address: SocketAddr, number: usize) {
     let user = format!(r#"{{"user":"u{number}","password":"pw{number}","roles":["root"]}}"#);
     let root = basic_auth("root", "pw");
@@ -87,14 +89,14 @@ fn add_user(address: SocketAddr, number: usize) {
     ));
 }
 
-/// The processor time of a process, threads that ended included.
+/// The CPU time of a process, including threads that have exited.
 fn cpu_time(process: u32) -> Duration {
     let process = Pid::from_raw(process.cast_signed());
     let clock = ClockId::pid_cpu_clock_id(process).unwrap();
     clock_gettime(clock).unwrap().into()
 }
 
-/// How much work a request to a key is.
+/// Measures the server CPU time of one keys request.
 fn request_cpu_time(member: &Member, authorization: Option<&str>, status: u16) -> Duration {
     let credentials = authorization.map(|value| ("Authorization", value));
     let before = cpu_time(member.pid());
@@ -119,7 +121,7 @@ fn assert_uniform_auth_timing(member: &Member) {
             (basic_auth(&format!("n{round}"), ""), 401),
             (basic_auth(&name, &long), 401),
         ];
-        // Each in its turn is first, so that what is new to a round is no mark of a kind.
+        // Rotate which case goes first, so that per-round warm-up costs do not bias any one case.
         for kind in (0..CREDENTIAL_KINDS.len()).map(|kind| (kind + round) % CREDENTIAL_KINDS.len()) {
             let (authorization, status) = &attempts[kind];
             min_times[kind] = min_times[kind].min(request_cpu_time(member, Some(authorization), *status));
@@ -132,7 +134,7 @@ fn assert_uniform_auth_timing(member: &Member) {
         );
         if round + 1 >= MIN_ROUNDS && *longest <= shortest.mul_f64(MAX_TIME_RATIO) {
             return print_summary(&format!(
-                "refusals take {min_times:?}, and {no_hash_time:?} without a hash"
+                "auth checks take {min_times:?}, and {no_hash_time:?} without a hash"
             ));
         }
     }
@@ -141,7 +143,7 @@ fn assert_uniform_auth_timing(member: &Member) {
         .zip(min_times)
         .map(|(kind, took)| format!("{kind}: {took:?}"))
         .collect();
-    panic!("the times tell who is a user: {}", report.join(", "));
+    panic!("timing reveals which users exist: {}", report.join(", "));
 }
 
 #[test]

@@ -1,17 +1,17 @@
-//! Case files: each begins on a fresh member and is read line by line. In what is expected, `…` stands for any text.
+//! Case files: each runs line by line against a fresh member. In expectations, `…` matches any text.
 //!
 //! ```text
-//! > METHOD TARGET [FORM]      asks; each such line is a case
+//! > METHOD TARGET [FORM]      sends a request; each such line is a case
 //! + Name: value               a header of the request above; a form without a Content-Type of its own gets curl's,
 //!                             `(none)` leaves it out
-//! < STATUS BODY               the whole answer
-//! < Name: value               one of its headers; `(missing)` if it must not be there
-//! w NAME TARGET               opens a watch and keeps it; `<` lines tell its head; each such line is a case
-//! e NAME EVENT                the watch's next event; `(end)` for the end of the answer
-//! x NAME                      the client leaves the watch
+//! < STATUS BODY               the expected response
+//! < Name: value               an expected response header; `(missing)` if it must be absent
+//! w NAME TARGET               opens a watch; `<` lines check its status and headers; each such line is a case
+//! e NAME EVENT                the watch's next event; `(end)` for the end of the response
+//! x NAME                      closes the watch
 //! ```
 //!
-//! `<berth` and `<etcd` lines hold for one of the two programs only; docs/COMPATIBILITY.md lists those deviations.
+//! `<berth` and `<etcd` lines apply to that server only; docs/COMPATIBILITY.md lists those deviations.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -22,10 +22,10 @@ use berth_harness::{Response, Stream, request};
 use crate::wire::RawConnection;
 use crate::{Member, print_summary, reference_only};
 
-/// The fewest cases there may be: a suite that lost its files must not pass.
+/// Minimum number of cases, so that the suite fails if case files go missing.
 const MIN_CASES: usize = 800;
 
-/// One line of a case file that makes something happen.
+/// The action that one line of a case file performs.
 #[derive(Debug)]
 enum CaseAction {
     Send {
@@ -113,7 +113,7 @@ fn parse(text: &str, program: &str) -> Vec<Step> {
     steps
 }
 
-/// Whether `text` fits `pattern`, in which `…` stands for anything.
+/// Whether `text` matches `pattern`, in which `…` is a wildcard.
 pub(crate) fn matches_pattern(pattern: &str, text: &str) -> bool {
     let mut parts = pattern.split('…');
     let first = parts.next().unwrap_or_default();
@@ -129,14 +129,14 @@ pub(crate) fn matches_pattern(pattern: &str, text: &str) -> bool {
     open_end || rest.is_empty()
 }
 
-/// The first line is that of the status, the rest are headers.
+/// Parses an expectation as `Name: value`. Returns `None` for a status-and-body line.
 fn parse_header(expected: &str) -> Option<(&str, &str)> {
     expected
         .split_once(": ")
         .filter(|(name, _)| !name.contains([' ', '{']))
 }
 
-/// What was seen where something else was expected.
+/// Returns the mismatches between the expected lines and the response.
 fn differences(expected: &[String], response: &Response) -> Vec<String> {
     let whole = format!("{} {}", response.status, response.text().trim_end_matches('\n'));
     let mut mismatches = Vec::new();
@@ -162,15 +162,15 @@ fn differences(expected: &[String], response: &Response) -> Vec<String> {
     mismatches
 }
 
-/// How the requests of a file travel: each on a connection of its own, which it asks to close, or all on one that is
-/// kept. Servers may well have two ways through their code for these.
+/// Whether each request uses its own connection with `Connection: close`, or all share one keep-alive
+/// connection. Servers may use different code paths for the two.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ConnectionMode {
     PerRequest,
     KeepAlive,
 }
 
-/// The client of one file.
+/// Client state for running one case file.
 struct CaseClient<'a> {
     member: &'a Member,
     connection: Option<RawConnection>,
@@ -203,7 +203,7 @@ impl CaseClient<'_> {
         wire.send(text + "\r\n" + form);
         let response = wire
             .read_response(method)
-            .unwrap_or_else(|| panic!("{method} {target}: no answer"));
+            .unwrap_or_else(|| panic!("{method} {target}: no response"));
         if response.header("connection") == Some("close") {
             *wire = RawConnection::open(self.member);
         }
@@ -211,8 +211,8 @@ impl CaseClient<'_> {
     }
 }
 
-/// etcd closes the connection behind a request that it cannot read, and with bytes left unread that may overtake the answer.
-/// Nothing has been done then, and the next try gets it.
+/// etcd closes the connection after a malformed request, and with unread bytes the TCP reset may arrive
+/// before the response. The request had no effect, so it is safe to retry.
 fn request_with_retry(
     member: &Member,
     method: &str,
@@ -256,7 +256,7 @@ fn run_step(step: &Step, client: &mut CaseClient<'_>) -> Vec<String> {
     }
 }
 
-/// Runs one file; gives the number of its cases and what was wrong.
+/// Runs one case file. Returns the number of cases and the mismatches.
 fn run(file: &Path, member: &Member, mode: ConnectionMode) -> (usize, Vec<String>) {
     let program = member.name();
     let steps = parse(&std::fs::read_to_string(file).unwrap(), program);
@@ -315,7 +315,7 @@ fn run_all(mode: ConnectionMode, fresh: impl Fn() -> Member) {
     ));
     assert!(
         mismatches.is_empty(),
-        "{} wrong answers\n{}",
+        "{} wrong responses\n{}",
         mismatches.len(),
         mismatches.join("\n")
     );

@@ -1,4 +1,4 @@
-//! The transcript of the introduction, with the stock curl.
+//! The examples from the introduction, run with stock curl.
 
 use std::process::Command;
 use std::time::Duration;
@@ -81,7 +81,7 @@ fn version_and_health_endpoints_respond() {
     });
 }
 
-/// People type keys as they are, and curl sends them so.
+/// Users type keys without percent-encoding, and curl sends them unchanged.
 #[test]
 fn keys_with_special_characters_need_no_percent_encoding() {
     on_etcd_and_berth(|member| {

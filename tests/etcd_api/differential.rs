@@ -1,13 +1,14 @@
-//! Rows of random requests, the same to etcd and to Berth: every answer must be the same but for times.
+//! Differential test: sends the same random request sequences to etcd and Berth. The responses must match
+//! except for times.
 
 use berth_harness::{Response, rounds};
 
 use crate::wire::RawConnection;
 use crate::{Member, print_summary, reference_only};
 
-/// Requests of one run. Few names are used, so that most requests meet something.
+/// Requests per run. Only a few key names are used, so that most requests hit an existing key.
 const REQUESTS: usize = 4_000;
-/// What is asked of history at the end; etcd keeps a thousand events.
+/// How far back the event history is compared at the end; etcd keeps 1000 events.
 const HISTORY_DEPTH: usize = 900;
 
 fn pick(random: &mut fastrand::Rng, from: &[&'static str]) -> &'static str {
@@ -20,7 +21,8 @@ struct KeysRequest {
     form: String,
 }
 
-/// Never a TTL that ends during the run, nor what docs/COMPATIBILITY.md lists.
+/// Generates a random request. Avoids TTLs that would expire during the run, and the deviations listed in
+/// docs/COMPATIBILITY.md.
 fn random_request(random: &mut fastrand::Rng, index: u64) -> KeysRequest {
     const NAMES: &[&str] = &["a", "b", "_h", "%C3%A9", "x%2Fy", "%ff", "c+d", "%20"];
     let mut target = "/v2/keys".to_owned();
@@ -82,10 +84,10 @@ fn send(wire: &mut RawConnection, request: &KeysRequest) -> Response {
          Content-Length: {length}\r\n\r\n{form}"
     ));
     let response = wire.read_response(method);
-    response.unwrap_or_else(|| panic!("no answer to {method} {target} {form}"))
+    response.unwrap_or_else(|| panic!("no response to {method} {target} {form}"))
 }
 
-/// The text without what comes between each `start` and the next of `ends`.
+/// Removes the text between each `start` and the next character from `ends`.
 fn strip_between(text: &str, start: &str, ends: &[char]) -> String {
     let mut parts = text.split(start);
     let mut out = parts.next().unwrap_or_default().to_owned();
@@ -96,7 +98,7 @@ fn strip_between(text: &str, start: &str, ends: &[char]) -> String {
     out
 }
 
-/// What must be the same.
+/// Returns the parts of a response that must match: status, index, content type, and the body without times.
 fn normalize(response: &Response) -> String {
     let text = strip_between(&response.text(), "\"expiration\":\"", &['"']);
     let text = strip_between(&text, "\"ttl\":", &[',', '}']);
@@ -105,7 +107,7 @@ fn normalize(response: &Response) -> String {
     format!("{} {index:?} {kind:?} {text}", response.status)
 }
 
-/// The key of an event, encoded for a path.
+/// Percent-encodes an event's key for use in a URL path.
 fn percent_encode(key: &[u8]) -> String {
     key.iter()
         .map(|byte| {
@@ -118,7 +120,7 @@ fn percent_encode(key: &[u8]) -> String {
         .collect()
 }
 
-/// Runs one row on both; gives the keys of the events with their indexes.
+/// Runs one request sequence against both servers. Returns the index and key of each recent event.
 fn run(seed: u64, etcd: &mut RawConnection, berth: &mut RawConnection) -> Vec<(u64, String)> {
     let mut random = fastrand::Rng::with_seed(seed);
     let mut index = 3;
@@ -136,7 +138,7 @@ fn run(seed: u64, etcd: &mut RawConnection, berth: &mut RawConnection) -> Vec<(u
             .header("x-etcd-index")
             .and_then(|text| text.parse().ok())
             .unwrap_or(0);
-        // A refresh is no event for anybody, and bytes that are no UTF-8 cannot be read from an answer.
+        // Skip refreshes, which produce no event, and non-UTF-8 keys, which cannot be recovered from the response.
         let plain = !target.contains("refresh") && !form.contains("refresh") && !target.contains("%ff");
         if now > index && plain && !expected.text().contains("\\ufffd") {
             let key =
@@ -174,7 +176,7 @@ fn random_requests_get_identical_responses() {
             );
         }
         print_summary(&format!(
-            "{REQUESTS} random requests and {} events of the past, seed {seed:#x}, all alike",
+            "{REQUESTS} random requests and {} historical events, seed {seed:#x}, all identical",
             events.len()
         ));
     }

@@ -1,5 +1,5 @@
-//! The keys API from outside: case files, watches and TTLs, against Berth and against real etcd 3.4.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on says so by a panic")]
+//! Black-box tests of the keys API (case files, watches and TTLs), run against Berth and real etcd 3.4.
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod auth;
 mod auth_timing;
@@ -23,7 +23,7 @@ use std::net::SocketAddr;
 
 use berth_harness::{Berth, Etcd, Response, Scratch, Store, request};
 
-/// A fresh member to ask, whichever program it is. The scratch directory lives as long as the member.
+/// A freshly started Berth or etcd member. The scratch directory lives as long as the member.
 #[derive(Debug)]
 struct Member {
     program: ServerProcess,
@@ -68,7 +68,7 @@ impl Member {
         }
     }
 
-    /// Its process.
+    /// The server's PID.
     fn pid(&self) -> u32 {
         match &self.program {
             ServerProcess::Berth(store) => store.id(),
@@ -76,7 +76,7 @@ impl Member {
         }
     }
 
-    /// One request; `form` becomes the body with curl's content type.
+    /// Sends one request; `form` is the body, with curl's default form content type.
     fn request(&self, method: &str, target: &str, form: &str) -> Response {
         let headers: &[(&str, &str)] = if form.is_empty() {
             &[]
@@ -88,24 +88,24 @@ impl Member {
     }
 }
 
-/// Tells a count. Not through the macros, whose output the test runner keeps to itself.
+/// Prints a summary line directly to stderr, because the test runner captures the print macros.
 fn print_summary(text: &str) {
     let mut out = std::io::stderr();
     writeln!(out, "etcd_api: {text}").unwrap();
 }
 
-/// Whether only the reference is to be tested.
+/// Whether `REFERENCE` is set, so that only etcd is tested.
 fn reference_only() -> bool {
     std::env::var_os("REFERENCE").is_some()
 }
 
-/// Runs a test on the reference and on Berth; with `REFERENCE` set, on the reference alone.
+/// Runs a test against etcd and Berth, or only etcd if `REFERENCE` is set.
 fn on_etcd_and_berth(test: impl Fn(&Member)) {
     test(&Member::etcd());
     on_berth(test);
 }
 
-/// Runs a test of what only Berth does.
+/// Runs a test of Berth-specific behaviour.
 fn on_berth(test: impl Fn(&Member)) {
     if !reference_only() {
         test(&Member::berth());

@@ -1,4 +1,4 @@
-//! Counters, and the shapes of what is beside the keys.
+//! Store counters and the response formats of the v2 endpoints other than `/v2/keys`.
 
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ fn each_write_increments_exactly_one_counter() {
             member.request(method, target, form);
             let after = counters(member);
             for (other, value) in after.as_object().unwrap() {
-                // etcd adds reads of its own.
+                // etcd also counts its internal reads.
                 if other.starts_with("gets") {
                     continue;
                 }
@@ -109,16 +109,16 @@ fn watcher_count_drops_when_client_disconnects() {
         let stream = Stream::open(member.address(), "/v2/keys/?wait=true&stream=true&recursive=true");
         assert_eq!(watchers(), 2);
         drop(long_poll);
-        until("the long poll's end", Duration::from_secs(5), || {
+        until("the long poll to be removed", Duration::from_secs(5), || {
             (watchers() == 1).then_some(())
         });
         drop(stream);
-        until("the stream's end", Duration::from_secs(5), || {
+        until("the stream to be removed", Duration::from_secs(5), || {
             (watchers() == 0).then_some(())
         });
         member.request("PUT", "/v2/keys/k", "value=1");
         member.request("GET", "/v2/keys/k?wait=true&waitIndex=1", "");
-        assert_eq!(watchers(), 0, "what history answers is no watcher");
+        assert_eq!(watchers(), 0, "a watch served from history is not counted");
     });
 }
 

@@ -1,4 +1,4 @@
-//! `/berth/transaction`: several writes or none, keys that hang on a lease, and who may ask for what.
+//! Tests of `/berth/transaction`: atomic multi-key writes, keys attached to a lease, and authorization.
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -18,7 +18,7 @@ fn transact(address: SocketAddr, document: &Value) -> Response {
     request(address, "POST", "/berth/transaction", &[JSON], body.as_bytes()).unwrap()
 }
 
-/// The status, and what the refusal says.
+/// Sends a transaction that should fail. Returns the HTTP status, error code and cause.
 fn transaction_error(member: &Member, document: &Value) -> (u16, u64, String) {
     let response = transact(member.address(), document);
     let body = response.json();
@@ -52,7 +52,7 @@ fn transaction_sent_with_curl_is_atomic() {
             (&again["errorCode"], &again["cause"]),
             (&json!(105), &json!("/app/leader"))
         );
-        // A watcher sees each write, as if it had come alone.
+        // A watcher sees each write as a separate event.
         let watched = member
             .request("GET", "/v2/keys/app/epoch?wait=true&waitIndex=1", "")
             .json();
@@ -164,14 +164,14 @@ fn keys_live_as_long_as_their_lease() {
             started.elapsed()
         );
         assert_eq!(member.request("GET", "/v2/keys/a", "").status, 404);
-        // A lease that is deleted takes them at once.
+        // Deleting a lease deletes its keys immediately.
         let writes = json!({"writes": [
             {"action": "set", "key": "/lease", "ttl": 1000},
             {"action": "set", "key": "/a", "lease": "/lease"},
         ]});
         assert_eq!(transact(member.address(), &writes).status, 200);
         member.request("DELETE", "/v2/keys/lease", "");
-        until("the end of the key", Duration::from_secs(20), || {
+        until("the key to be deleted", Duration::from_secs(20), || {
             (member.request("GET", "/v2/keys/a", "").status == 404).then_some(())
         });
     });

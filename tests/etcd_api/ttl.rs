@@ -1,4 +1,4 @@
-//! Keys that end: never before their time, at most a second and a bit after it.
+//! Key expiry: never before the TTL, and at most a little over a second after it.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ fn key_expires_after_its_ttl_and_not_before() {
             response["node"]["expiration"].as_str().unwrap().ends_with('Z'),
             "{response}"
         );
-        until("the end of the key", Duration::from_secs(20), || {
+        until("the key to expire", Duration::from_secs(20), || {
             (member.request("GET", "/v2/keys/short", "").status == 404).then_some(())
         });
         let lifetime = started.elapsed();
@@ -54,7 +54,7 @@ fn an_update_without_ttl_makes_the_key_permanent() {
         assert_eq!(response["prevNode"]["ttl"], 1);
         assert!(response["node"].get("ttl").is_none());
         member.request("PUT", "/v2/keys/mark", "value=x&ttl=2");
-        until("the end of a later key", Duration::from_secs(20), || {
+        until("a later key to expire", Duration::from_secs(20), || {
             (member.request("GET", "/v2/keys/mark", "").status == 404).then_some(())
         });
         assert_eq!(

@@ -1,4 +1,5 @@
-//! What an earlier store has left opens whole: `data/store-1.tar.gz` was written by a store at commit c8a7093.
+//! Upgrade test: a data directory from an older version loads without loss. `data/store-1.tar.gz` was written
+//! at commit c8a7093.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! What Berth's v3 API does beyond etcd's, and what no comparison of answers shows.
+//! v3 API behaviour that goes beyond etcd's, or that the differential tests cannot check.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -77,7 +77,7 @@ fn keys_history_and_leases_survive_kill_and_are_separate_from_v2() {
     );
 }
 
-/// etcd-io/etcd#16779 and #7551.
+/// Covers the upstream issues etcd-io/etcd#16779 and #7551.
 #[test]
 fn store_over_quota_allows_delete_and_compaction_and_clears_its_alarm() {
     let scratch = Scratch::new();
@@ -105,7 +105,7 @@ fn store_over_quota_allows_delete_and_compaction_and_clears_its_alarm() {
     assert_eq!(
         status_of(&store, "PUT", "/v2/keys/k?value=1"),
         201,
-        "the quota is v3's alone"
+        "the quota applies only to v3"
     );
     let deleted = client.ok(
         "kv/deleterange",
@@ -155,7 +155,8 @@ fn history_is_auto_compacted_and_idle_watch_gets_progress_notifications() {
     assert!(idle_watch.any(|response| response["events"].is_array()));
 }
 
-/// etcd-io/etcd#13976 and #11954; etcd 3.4 does not look into nested transactions.
+/// Covers the upstream issues etcd-io/etcd#13976 and #11954. etcd 3.4 does not check permissions in nested
+/// transactions.
 #[test]
 fn permissions_apply_to_nested_txns_open_watches_and_both_apis() {
     let scratch = Scratch::new();
@@ -173,7 +174,7 @@ fn permissions_apply_to_nested_txns_open_watches_and_both_apis() {
     assert_eq!(
         status_of(&store, "GET", "/v2/auth/users"),
         401,
-        "the switch is that of v2 too"
+        "enabling auth in v3 also enables it in v2"
     );
     let (root, ann) = (log_in(&client, "root"), log_in(&client, "ann"));
     root.ok("lease/grant", &json!({"ID": 7, "TTL": 60}));
@@ -248,7 +249,7 @@ fn lock_passes_to_next_waiter_only_after_lease_expires() {
         client.ok("lease/keepalive", &json!({"ID": 1}))["result"]["TTL"],
         "1"
     );
-    // One who stops waiting is in nobody's way.
+    // A waiter that times out does not block later waiters.
     assert!(
         lock(
             &V3 {
@@ -301,7 +302,7 @@ fn election_observer_sees_every_value_and_leader() {
     assert_eq!(values, ["a", "b", "c"]);
 }
 
-/// etcd-io/etcd#12342 and #15220; gazette/core#294.
+/// Covers the upstream issues etcd-io/etcd#12342, etcd-io/etcd#15220 and gazette/core#294.
 #[test]
 fn large_responses_arrive_complete_and_watches_report_shutdown() {
     let scratch = Scratch::new();
@@ -405,6 +406,6 @@ fn invalid_and_cross_origin_requests_are_rejected() {
     assert_eq!(
         run(&mut etcdctl, TIMEOUT).ok(),
         "1",
-        "gRPC is told apart where hosts are checked, too"
+        "gRPC is also detected with --host-whitelist"
     );
 }

@@ -1,4 +1,5 @@
-//! The same requests of v3 to etcd and to Berth: every answer must be the same but for who gave it.
+//! Differential tests: etcd and Berth get the same v3 requests, and the responses must match except for IDs
+//! and Raft term.
 
 use berth_harness::{V3, base64, decode_int64, rounds};
 use fastrand::Rng;
@@ -8,7 +9,7 @@ use crate::Member;
 
 struct EtcdAndBerth([V3; 2], [Member; 2]);
 
-/// Takes out what names the member.
+/// Strips the cluster ID, member ID and Raft term from the response header.
 fn normalize_response(mut response: Value) -> Value {
     for field in ["cluster_id", "member_id", "raft_term"] {
         response["header"]
@@ -45,7 +46,7 @@ impl EtcdAndBerth {
     }
 }
 
-/// There are so few that etcd's sort is stable.
+/// Picks from a key set small enough that etcd's sort is stable.
 fn random_key(rng: &mut Rng) -> String {
     base64(
         rng.choice([&b"a"[..], b"a/1", b"a/2", b"b", b"b\xff", b"c", b"\0"])
@@ -97,7 +98,8 @@ fn random_delete(rng: &mut Rng) -> Value {
     delete
 }
 
-/// Nested transactions delete nothing, and no delete is of an empty range: etcd's search for duplicate keys has holes there.
+/// Generates a transaction without nested deletes or deletes of an empty range: etcd's duplicate-key check
+/// misses those cases.
 fn random_txn(rng: &mut Rng, revision: i64, depth: u8) -> Value {
     let compare = |rng: &mut Rng| {
         let mut compare = random_key_range(rng);

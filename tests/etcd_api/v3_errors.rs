@@ -1,11 +1,11 @@
-//! The errors of v3 against etcd's own table, which Debian has as source.
+//! Checks the v3 errors against the error table in etcd's source, as packaged by Debian.
 
 use berth_etcd3::Error;
 
 const ETCD_ERROR_SOURCE: &str =
     "/usr/share/gocode/src/go.etcd.io/etcd/etcdserver/api/v3rpc/rpctypes/error.go";
 
-/// Those that 3.5 has added, or has given another code.
+/// Errors that etcd 3.5 added or gave a different code.
 const ERRORS_CHANGED_IN_3_5: [Error; 3] = [
     Error::InvalidSortOption,
     Error::PermissionNotGiven,

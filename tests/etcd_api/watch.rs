@@ -1,4 +1,4 @@
-//! Watches: long polls and streams, from now on and from the past.
+//! v2 watches: long polls and streams, starting at the current index or at a past one.
 
 use std::time::{Duration, Instant};
 
@@ -90,7 +90,7 @@ fn history_keeps_1000_events_and_older_indexes_get_error_401() {
     });
 }
 
-/// A fault of etcd that Berth does not copy: its stream stalls after the first event of the past.
+/// An etcd bug that Berth does not have: etcd's stream stalls after the first replayed event.
 #[test]
 fn stream_replays_history_then_continues_with_live_events() {
     on_berth(|member| {
@@ -106,7 +106,8 @@ fn stream_replays_history_then_continues_with_live_events() {
     });
 }
 
-/// Events are gathered for the sake of many readers only: who writes and waits for what was written, in turn, is not held up.
+/// Events are batched only when there are many watchers: a single client that writes and then waits for the
+/// event sees no added latency.
 #[test]
 fn single_watcher_gets_events_without_batching_delay() {
     const ROUNDS: usize = 101;

@@ -1,4 +1,4 @@
-//! Watches in the long run: removals, restarts, snapshots, slow readers, and the faults of etcd that Berth lacks.
+//! Watches over time: deletions, restarts, snapshots, slow readers, and etcd bugs that Berth does not have.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::{on_berth, on_etcd_and_berth, reference_only};
 const FORM_HEADERS: &[(&str, &str)] = &[("Content-Type", "application/x-www-form-urlencoded")];
 
 fn next_event(stream: &mut Stream) -> Value {
-    let text = stream.chunk().expect("the answer ended");
+    let text = stream.chunk().expect("the response ended");
     serde_json::from_str(&text).unwrap_or_else(|error| panic!("not JSON ({error}): {text}"))
 }
 
@@ -53,7 +53,7 @@ fn directory_expiry_notifies_descendant_and_ancestor_watches() {
         assert_eq!(
             action_key_index(&next_event(&mut missing)),
             ("set", "/d/none", 8),
-            "who is not there hears of no removal"
+            "a watch on a missing key gets no expiry event"
         );
     });
 }
@@ -76,7 +76,7 @@ fn keys_expiring_together_get_separate_events() {
                 (&Value::from(key), &Value::from(value))
             );
         }
-        until("the hidden one's end", Duration::from_secs(5), || {
+        until("the hidden key to expire", Duration::from_secs(5), || {
             (member.request("GET", "/v2/keys/_h", "").status == 404).then_some(())
         });
         assert_eq!(
@@ -102,7 +102,7 @@ fn refresh_extends_ttl_and_keeps_value() {
         assert_eq!(
             action_key_index(&event),
             ("expire", "/k", 6),
-            "the refresh had index 5 and woke nobody"
+            "the refresh had index 5 and notified no watcher"
         );
         assert_eq!(
             (&event["prevNode"]["value"], &event["prevNode"]["modifiedIndex"]),
@@ -121,7 +121,7 @@ fn zero_ttl_expires_immediately() {
             node.get("expiration").is_some() && node.get("ttl").is_none(),
             "{node}"
         );
-        until("the end of the key", Duration::from_secs(3), || {
+        until("the key to expire", Duration::from_secs(3), || {
             (member.request("GET", "/v2/keys/k", "").status == 404).then_some(())
         });
         let gone = member
@@ -155,7 +155,7 @@ fn replaced_or_deleted_key_does_not_expire_by_its_old_ttl() {
         member.request("DELETE", "/v2/keys/d?recursive=true", "");
         member.request("PUT", "/v2/keys/d/k", "value=2");
         member.request("PUT", "/v2/keys/mark", "value=1&ttl=2");
-        until("the end of a later key", Duration::from_secs(5), || {
+        until("the marker key to expire", Duration::from_secs(5), || {
             (member.request("GET", "/v2/keys/mark", "").status == 404).then_some(())
         });
         for key in ["replaced", "deleted", "d/k"] {
@@ -166,7 +166,7 @@ fn replaced_or_deleted_key_does_not_expire_by_its_old_ttl() {
         assert_eq!(
             member.request("GET", "/v2/keys/", "").header("x-etcd-index"),
             Some("14"),
-            "one expiry alone"
+            "exactly one expiry"
         );
     });
 }
@@ -230,7 +230,7 @@ fn watch_loop_misses_no_events_under_concurrent_writes() {
     });
 }
 
-/// A fault of etcd: it tells twice.
+/// etcd bug: it sends the delete event twice.
 #[test]
 fn streaming_watch_gets_each_delete_event_once() {
     on_berth(|member| {
@@ -246,7 +246,7 @@ fn streaming_watch_gets_each_delete_event_once() {
     });
 }
 
-/// Faults of etcd: it shows hidden keys of the past, and takes `/dog` to be below `/d`.
+/// etcd bugs: watches on the event history expose hidden keys and treat `/dog` as a child of `/d`.
 #[test]
 fn historical_watches_match_keys_like_live_watches() {
     on_berth(|member| {
@@ -272,14 +272,14 @@ fn historical_watches_match_keys_like_live_watches() {
     });
 }
 
-/// A fault of etcd: it forgets the reader and leaves the answer open.
+/// etcd bug: it drops the slow watcher but leaves the response open.
 #[test]
 fn slow_watcher_gets_gapless_prefix_then_eof() {
     on_berth(|member| {
         let mut slow = Stream::open(member.address(), "/v2/keys/k?wait=true&stream=true");
         let mut quick = Stream::open(member.address(), "/v2/keys/k?wait=true&stream=true");
         let form = "value=".to_owned() + &"v".repeat(200_000);
-        // More than the sockets and the queue hold: 80 MB.
+        // Write 80 MB, more than the socket buffers and the watch queue can hold.
         for _ in 0..400 {
             assert!(
                 member
@@ -301,7 +301,7 @@ fn slow_watcher_gets_gapless_prefix_then_eof() {
         );
         let index = member.request("GET", "/v2/keys/k", "").json()["node"]["modifiedIndex"].as_u64();
         assert_eq!(index, Some(403));
-        // It comes back with the index after the last event that it saw.
+        // The client resumes from the index after the last event it received.
         let target = format!("/v2/keys/k?wait=true&stream=true&waitIndex={next}");
         let mut resumed = Stream::open(member.address(), &target);
         assert_eq!(action_key_index(&next_event(&mut resumed)).2, next);
@@ -358,7 +358,11 @@ fn check_history_after_restart(flags: &[&str], writes: u64, stop: impl Fn(&mut S
     let mut live = Stream::open(address, "/v2/keys/k?wait=true");
     let set = send("PUT", "/v2/keys/k", "value=after").json();
     assert_eq!(action_key_index(&next_event(&mut live)), action_key_index(&set));
-    assert_eq!(action_key_index(&set).2, index + 2, "indexes go on");
+    assert_eq!(
+        action_key_index(&set).2,
+        index + 2,
+        "indexes continue after the restart"
+    );
 }
 
 #[test]

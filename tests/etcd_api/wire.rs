@@ -1,4 +1,4 @@
-//! What goes over the connection itself: bytes are written as they stand, answers are read one after the other.
+//! HTTP wire-level tests: send raw bytes and read the responses in order.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -9,11 +9,12 @@ use berth_harness::Response;
 use crate::cases::matches_pattern;
 use crate::{Member, on_berth, on_etcd_and_berth, print_summary};
 
-/// Longest wait for the next byte.
+/// Socket read timeout.
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
 pub(crate) const FORM: &str = "Content-Type: application/x-www-form-urlencoded\r\n";
 
-/// One connection. etcd looks at the first bytes of each to tell its protocols apart, so a plain request goes first.
+/// A raw HTTP connection. etcd sniffs the first bytes to detect the protocol, so `open` sends an ordinary
+/// request first.
 pub(crate) struct RawConnection(pub(crate) BufReader<TcpStream>);
 
 impl RawConnection {
@@ -34,7 +35,7 @@ impl RawConnection {
         self.0.get_mut().write_all(bytes.as_ref()).unwrap();
     }
 
-    /// The status line and the lines of the head.
+    /// Reads the status line and the header lines.
     fn read_headers(&mut self) -> Option<(String, Vec<String>)> {
         let mut lines = Vec::new();
         loop {
@@ -51,7 +52,7 @@ impl RawConnection {
         }
     }
 
-    /// The next answer; `None` if the connection is over.
+    /// Reads the next response; `None` if the connection is closed.
     pub(crate) fn read_response(&mut self, method: &str) -> Option<Response> {
         let (status, lines) = self.read_headers()?;
         let status = status.split(' ').nth(1)?.parse().ok()?;
@@ -93,8 +94,8 @@ impl RawConnection {
     }
 }
 
-/// Bytes to send on one connection, and the answers in order, each as method of its request and `STATUS BODY`. At the
-/// end the connection must be over, or go on.
+/// A test case: bytes to send on one connection, the expected responses in order as (request method,
+/// `STATUS BODY`), and whether the server must then close the connection.
 pub(crate) struct Exchange {
     description: &'static str,
     raw_request: String,
@@ -129,7 +130,7 @@ fn check(member: &Member, exchange: &Exchange) -> Vec<String> {
     for (method, expected) in &exchange.expected_responses {
         let actual = match connection.read_response(method) {
             Some(response) => format!("{} {}", response.status, response.text().trim_end()),
-            None => "(over)".to_owned(),
+            None => "(closed)".to_owned(),
         };
         if !matches_pattern(expected, actual.trim_end()) {
             mismatches.push(format!(
@@ -141,7 +142,7 @@ fn check(member: &Member, exchange: &Exchange) -> Vec<String> {
     let closed = if exchange.expects_close {
         connection.read_response("GET").is_none()
     } else {
-        // Writing fails if the connection is over.
+        // The write fails if the connection is closed.
         let _ = connection
             .0
             .get_mut()
@@ -151,10 +152,7 @@ fn check(member: &Member, exchange: &Exchange) -> Vec<String> {
             .is_none_or(|response| response.status != 200)
     };
     if closed != exchange.expects_close {
-        mismatches.push(format!(
-            "{}\n  the connection is over: {closed}",
-            exchange.description
-        ));
+        mismatches.push(format!("{}\n  connection closed: {closed}", exchange.description));
     }
     mismatches
 }
@@ -193,7 +191,7 @@ pub(crate) fn get(target: &str) -> String {
 fn keep_alive_and_pipelining_work() {
     check_all(&[
         exchange(
-            "a write on a kept connection",
+            "a write on a keep-alive connection",
             put("a", "value=1"),
             &[("PUT", "201 …\"value\":\"1\"…")],
         ),
@@ -212,7 +210,7 @@ fn keep_alive_and_pipelining_work() {
             &[("GET", "200 …\"value\":\"2\"…"); 100],
         ),
         exchange(
-            "errors do not end a connection",
+            "errors do not close the connection",
             [
                 get("/v2/keys/none"),
                 get("/nothing"),
@@ -230,7 +228,7 @@ fn keep_alive_and_pipelining_work() {
             ],
         ),
         expecting_close(exchange(
-            "the client asks for the end",
+            "the client requests a close",
             "GET /v2/keys/a HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n",
             &[("GET", "200 …")],
         )),
@@ -241,12 +239,12 @@ fn keep_alive_and_pipelining_work() {
 fn http_1_0_is_supported() {
     check_all(&[
         expecting_close(exchange(
-            "it ends after the answer",
+            "closed after the response",
             "GET /v2/keys HTTP/1.0\r\n\r\n",
             &[("GET", "200 {\"action\":\"get\"…")],
         )),
         exchange(
-            "unless it asks to be kept",
+            "kept open with keep-alive",
             "GET /v2/keys HTTP/1.0\r\nConnection: keep-alive\r\n\r\n",
             &[("GET", "200 {\"action\":\"get\"…")],
         ),
@@ -256,7 +254,7 @@ fn http_1_0_is_supported() {
             &[("PUT", "201 {\"action\":\"set\"…")],
         )),
         expecting_close(exchange(
-            "a watch, to the end of the connection",
+            "a watch with a close-delimited body",
             "GET /v2/keys/old?wait=true&waitIndex=4 HTTP/1.0\r\n\r\n",
             &[("GET", "200 {\"action\":\"set\"…")],
         )),
@@ -272,7 +270,7 @@ fn unusual_request_targets_and_methods_are_handled() {
             &[("GET", "200 {\"action\":\"get\"…")],
         ),
         exchange(
-            "a method of one's own",
+            "a custom method",
             "FOO /v2/keys/old HTTP/1.1\r\nHost: a\r\n\r\n",
             &[("FOO", "405 Method Not Allowed")],
         ),
@@ -287,7 +285,7 @@ fn unusual_request_targets_and_methods_are_handled() {
             &[("OPTIONS", "200")],
         ),
         expecting_close(exchange(
-            "a bad escape ends the connection",
+            "a bad escape closes the connection",
             get("/v2/keys/%zz"),
             &[("GET", "400 400 Bad Request")],
         )),
@@ -310,19 +308,19 @@ fn malformed_request_closes_the_connection() {
             &[("GET", "400 400 Bad Request")],
         )),
         exchange("an empty host", with_headers("Host:\r\n"), &[("GET", "200 …")]),
-        expecting_close(exchange("a word", "hello\r\n\r\n", bad_request)),
+        expecting_close(exchange("not a request line", "hello\r\n\r\n", bad_request)),
         expecting_close(exchange(
             "a header without a colon",
             with_headers("Host: a\r\nnonsense\r\n"),
             bad_request,
         )),
         expecting_close(exchange(
-            "a blank before a colon",
+            "a space before a colon",
             with_headers("Host: a\r\nX : x\r\n"),
             bad_request,
         )),
         expecting_close(exchange(
-            "a blank in the target",
+            "a space in the target",
             get("/v2/keys/a b"),
             bad_request,
         )),
@@ -344,7 +342,7 @@ fn connection_is_reusable_after_a_watch() {
     check_all(&[
         exchange("a first write", put("w", "value=seen"), &[("PUT", "201 …")]),
         exchange(
-            "a watch that history answers, then a read",
+            "a watch served from history, then a read",
             get(wait) + &get("/v2/keys/w"),
             &responses,
         ),

@@ -1,4 +1,4 @@
-//! Bodies of requests as they come over the connection: with a length, in chunks, cut, and too long.
+//! Request bodies on the wire: with `Content-Length`, chunked, truncated and oversized.
 
 use std::net::Shutdown;
 
@@ -37,12 +37,12 @@ fn unused_request_bodies_are_drained() {
             &[("PUT", "301"), not_found],
         ),
         exchange(
-            "of a refused method",
+            "of an unsupported method",
             with_body("PATCH /v2/keys/x", "value=1"),
             &[("PATCH", "405 …"), not_found],
         ),
         exchange(
-            "of a route that is none",
+            "of an unknown route",
             with_body("PUT /nothing", "value=1"),
             &[("PUT", "404 …"), not_found],
         ),
@@ -52,7 +52,7 @@ fn unused_request_bodies_are_drained() {
             &[("OPTIONS", "200"), not_found],
         ),
         exchange(
-            "of a wrong form",
+            "of an invalid form",
             with_body("PUT /v2/keys/x?ttl=bad", "value=%zz"),
             &[("PUT", "400 …"), not_found],
         ),
@@ -67,12 +67,12 @@ fn chunked(headers: &str, body: &str) -> String {
 fn chunked_bodies_are_decoded() {
     check_all(&[
         exchange(
-            "in one",
+            "one chunk",
             chunked("", "7\r\nvalue=1\r\n0\r\n\r\n"),
             &[("PUT", "201 …\"value\":\"1\"…")],
         ),
         exchange(
-            "in many",
+            "many chunks",
             chunked(
                 "",
                 "1\r\nv\r\n2\r\nal\r\n3\r\nue=\r\n00A\r\n0123456789\r\n0\r\n\r\n",
@@ -88,17 +88,17 @@ fn chunked_bodies_are_decoded() {
             &[("PUT", "200 …\"value\":\"3\"…")],
         ),
         exchange(
-            "in none",
+            "no chunks",
             chunked("", "0\r\n\r\n"),
             &[("PUT", "200 …\"value\":\"\"…")],
         ),
         exchange(
-            "and the next request with it",
+            "followed by a pipelined request",
             chunked("", "7\r\nvalue=4\r\n0\r\n\r\n") + &get("/v2/keys/c"),
             &[("PUT", "200 …"), ("GET", "200 …\"value\":\"4\"…")],
         ),
         expecting_close(exchange(
-            "of no length",
+            "invalid chunk size",
             chunked("", "zz\r\nvalue=1\r\n0\r\n\r\n"),
             &[("PUT", "400 …")],
         )),
@@ -111,7 +111,7 @@ fn content_length_is_validated() {
         |length: &str, body: &str| format!("PUT /v2/keys/k HTTP/1.1\r\nHost: a\r\n{FORM}{length}\r\n{body}");
     check_all(&[
         exchange(
-            "with leave to send",
+            "with 100 Continue",
             put_with("Content-Length: 7\r\nExpect: 100-continue\r\n", "value=5"),
             &[("PUT", "100"), ("PUT", "201 …\"value\":\"5\"…")],
         ),
@@ -121,28 +121,28 @@ fn content_length_is_validated() {
             &[("PUT", "201 …\"value\":\"\"…")],
         ),
         exchange(
-            "no body but a form's type",
+            "form content type without a body",
             put_with("", ""),
             &[("PUT", "200 …\"value\":\"\"…")],
         ),
         exchange(
-            "names in small letters and odd blanks",
+            "lower-case names and unusual whitespace",
             "PUT /v2/keys/t HTTP/1.1\r\nhost:a\r\ncontent-type:   application/x-www-form-urlencoded   \r\n\
              content-length: 7\r\n\r\nvalue=1",
             &[("PUT", "201 …\"value\":\"1\"…")],
         ),
         exchange(
-            "zeros in front",
+            "leading zeros",
             put_with("Content-Length: 0000000000007\r\n", "value=6"),
             &[("PUT", "200 …\"6\"…")],
         ),
         expecting_close(exchange(
-            "a word",
+            "not a number",
             put_with("Content-Length: seven\r\n", "value=1"),
             &[("PUT", "400…")],
         )),
         expecting_close(exchange(
-            "below nothing",
+            "negative",
             put_with("Content-Length: -7\r\n", "value=1"),
             &[("PUT", "400…")],
         )),
@@ -152,7 +152,7 @@ fn content_length_is_validated() {
             &[("PUT", "400…")],
         )),
         expecting_close(exchange(
-            "two that differ",
+            "conflicting lengths",
             put_with("Content-Length: 7\r\nContent-Length: 8\r\n", "value=1x"),
             &[("PUT", "400…")],
         )),
@@ -180,7 +180,7 @@ fn truncated_body_is_rejected() {
             "PUT /v2/keys/k HTTP/1.1\r\nHost: a\r\n{FORM}Content-Length: 100\r\n\r\nvalue=1"
         ));
         connection.0.get_mut().shutdown(Shutdown::Write).unwrap();
-        // Whether there is still somebody to tell is left to the server; nothing may be written.
+        // The server may or may not respond, but it must not write the key.
         if let Some(response) = connection.read_response("PUT") {
             assert_eq!(response.status, 400);
             assert!(
@@ -193,7 +193,7 @@ fn truncated_body_is_rejected() {
     });
 }
 
-/// etcd takes 10 MiB. Berth takes 1.5 MiB, and says 413 above.
+/// etcd accepts forms of up to 10 MiB. Berth accepts 1.5 MiB and returns 413 above that.
 #[test]
 fn form_size_limit_is_exact() {
     on_etcd_and_berth(|member| {
@@ -222,7 +222,7 @@ fn form_size_limit_is_exact() {
         } else {
             assert!(
                 matches!(member.program, ServerProcess::Etcd(_)),
-                "Berth lets its answer be read"
+                "Berth must deliver its response before closing"
             );
         }
         let stored = member.request("GET", "/v2/keys/large", "").json();

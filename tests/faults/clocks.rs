@@ -1,5 +1,5 @@
-//! A member whose machine's clock is another one after each restart: leases go on where they stood. Nothing expires early,
-//! and nothing later than by the time in which no member was there.
+//! Restarts a member with a different monotonic clock each time. Leases must resume where they left off: none
+//! expires early, or late by more than the downtime.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -8,24 +8,24 @@ use berth_harness::{Scratch, Store, request, until};
 
 use crate::raw::{FORM, wrapper_script};
 
-/// What the monotonic clock shows beside that of this machine, in seconds, from one start to the next: far ahead, back by
-/// as much, further ahead, and back to almost the same.
+/// Monotonic clock offsets in seconds, one per start: far ahead, back to zero, further ahead, and back to almost zero.
 const CLOCK_OFFSETS: [u64; 4] = [5_000_000, 0, 90_000_000, 1_000];
-/// How long each of them runs.
+/// How long the store runs with each clock offset.
 const RUN_DURATION: Duration = Duration::from_secs(3);
-/// Seconds to live, each of a key of its own; the last outlives the test.
+/// TTLs in seconds, one per key; the last outlives the test.
 const TTLS: [u64; 6] = [2, 4, 7, 10, 14, 600];
-/// Longest wait for the end of a key beyond its time and the outages. The store needs half a second; the rest is for a busy
-/// machine.
+/// How late a key may expire beyond its TTL plus downtime. The store needs half a second; the rest allows for
+/// a busy machine.
 const EXPIRY_TOLERANCE: Duration = Duration::from_secs(4);
 
 struct LeaseTracker {
     store: Store,
-    /// Of each time to live: before which moment the key may not go.
+    /// The earliest allowed expiry time of each key, indexed by TTL.
     earliest_expiry: BTreeMap<u64, Instant>,
-    /// All the time between the last sign of life of a member and the first of its successor.
+    /// Total downtime, measured from the last write before each restart to the first write after it.
     outage: Duration,
-    /// An entry in the log moves cluster time on, so that no more than the outage itself is lost.
+    /// Time of the last heartbeat write. Each log entry advances cluster time, so a restart loses no more
+    /// than the downtime.
     last_heartbeat: Instant,
 }
 
@@ -37,7 +37,7 @@ impl LeaseTracker {
         self.last_heartbeat = sent_at;
     }
 
-    /// Looks at all keys that are left.
+    /// Checks that no remaining key expires too early or too late.
     fn check_expiry(&mut self) {
         let (address, outage) = (self.store.address(), self.outage);
         self.earliest_expiry.retain(|ttl, due| {
@@ -52,7 +52,7 @@ impl LeaseTracker {
             let late = sent_at.saturating_duration_since(*due);
             assert!(
                 !exists || late < outage + EXPIRY_TOLERANCE,
-                "the key with a TTL of {ttl} s is there {late:?} late, with outages of {outage:?}"
+                "the key with a TTL of {ttl} s still exists {late:?} late, with outages of {outage:?}"
             );
             if !exists {
                 println!("TTL {ttl} s: gone at most {late:?} late, with outages of {outage:?}");
@@ -76,7 +76,7 @@ fn clock_jump_across_restart_neither_shortens_nor_extends_leases() {
     let clock = std::fs::read_to_string(format!("/proc/{}/timens_offsets", store.id())).unwrap();
     assert!(
         clock.contains("5000000"),
-        "the store has no clock of its own: {clock}"
+        "the store has no time namespace offset: {clock}"
     );
     let mut due = BTreeMap::new();
     for ttl in TTLS {
@@ -95,11 +95,15 @@ fn clock_jump_across_restart_neither_shortens_nor_extends_leases() {
     };
     for (number, next) in CLOCK_OFFSETS.into_iter().enumerate().skip(1) {
         let started = Instant::now();
-        until("the end of a stay", 10 * RUN_DURATION + EXPIRY_TOLERANCE, || {
-            leases.write_heartbeat();
-            leases.check_expiry();
-            (started.elapsed() > RUN_DURATION).then_some(())
-        });
+        until(
+            "the run duration to elapse",
+            10 * RUN_DURATION + EXPIRY_TOLERANCE,
+            || {
+                leases.write_heartbeat();
+                leases.check_expiry();
+                (started.elapsed() > RUN_DURATION).then_some(())
+            },
+        );
         leases.write_heartbeat();
         let last = leases.last_heartbeat;
         set_offset(next);
@@ -113,7 +117,7 @@ fn clock_jump_across_restart_neither_shortens_nor_extends_leases() {
         leases.outage += last.elapsed();
         leases.check_expiry();
     }
-    until("the end of all leases but one", Duration::from_secs(120), || {
+    until("all leases but one to expire", Duration::from_secs(120), || {
         leases.check_expiry();
         (leases.earliest_expiry.len() == 1).then_some(())
     });

@@ -1,4 +1,5 @@
-//! A full disk: writes are refused with 503, reads go on, nothing acknowledged is lost, and room makes it well again.
+//! Full disk: writes fail with 503, reads still work, no acknowledged write is lost, and the store recovers
+//! once space is freed.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,10 +9,10 @@ use berth_harness::{Scratch, Store, is_full_run, need_root, request, run, until}
 
 use crate::berth;
 
-/// How long a file system may take to free what was removed: btrfs does so every 30 s.
+/// How long a file system may take to reclaim the space of deleted files; btrfs does so every 30 s.
 const SPACE_RECLAIM_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// A small file system of its own; unmounted at the end.
+/// A small dedicated file system, unmounted on drop.
 struct SmallDisk(PathBuf);
 
 impl SmallDisk {
@@ -23,7 +24,7 @@ impl SmallDisk {
         )
     }
 
-    /// One with place for so few files and directories.
+    /// Mounts a tmpfs with the given inode limit.
     fn with_inodes(dir: &Path, inodes: u32) -> Self {
         let inodes = format!("nr_inodes={inodes}");
         Self::mount(
@@ -32,7 +33,7 @@ impl SmallDisk {
         )
     }
 
-    /// Takes all space that is left; the file that does so.
+    /// Fills the remaining space with a ballast file and returns its path.
     fn fill(&self) -> PathBuf {
         let ballast = self.0.join("ballast");
         run(
@@ -44,7 +45,7 @@ impl SmallDisk {
         ballast
     }
 
-    /// One that needs room to overwrite what is there, as a rule.
+    /// Mounts a btrfs file system, where copy-on-write means that overwrites usually need free space too.
     fn btrfs(dir: &Path, megabytes: u64) -> Self {
         let image = dir.with_extension("image");
         let file = std::fs::File::create(&image).unwrap();
@@ -76,7 +77,7 @@ fn health(store: &Store) -> u16 {
 }
 
 fn assert_reports_full_disk(store: &Store) {
-    assert_eq!(health(store), 503, "a member that takes no writes is not healthy");
+    assert_eq!(health(store), 503, "a member that rejects writes is not healthy");
     let metrics = request(store.address(), "GET", "/metrics", &[], b"")
         .unwrap()
         .text();
@@ -109,7 +110,7 @@ fn check_full_disk_and_recovery(disk: &SmallDisk) {
     let mut acknowledged = 0;
     let refused = until("a refused write", Duration::from_secs(60), || {
         if acknowledged == 4 {
-            // Another program takes what is left of the disk.
+            // Simulate another program filling the disk.
             disk.fill();
         }
         let target = format!("/v2/keys/big/{acknowledged}");
@@ -123,10 +124,10 @@ fn check_full_disk_and_recovery(disk: &SmallDisk) {
     assert_eq!(refused.status, 503, "{}", refused.text());
     assert!(refused.text().contains("disk"), "{}", refused.text());
     let read = request(store.address(), "GET", "/v2/keys/big/0", &[], b"").unwrap();
-    assert_eq!(read.status, 200, "reads go on");
+    assert_eq!(read.status, 200, "reads still work");
     assert_reports_full_disk(&store);
     std::fs::remove_file(&ballast).unwrap();
-    until("a write after there is room again", SPACE_RECLAIM_TIMEOUT, || {
+    until("a write after space is freed", SPACE_RECLAIM_TIMEOUT, || {
         let response = request(store.address(), "PUT", "/v2/keys/after", &form, b"value=1").unwrap();
         matches!(response.status, 200 | 201).then_some(())
     });
@@ -169,7 +170,7 @@ impl Client<'_> {
         response.unwrap().status == 200
     }
 
-    /// Renews a key with as much as a renewal may be, until none is taken any more, and another one besides.
+    /// Sends maximum-size renewals of `key` until the store rejects them, refreshing `kept` in between.
     fn exhaust_renewal_space(&self, key: &str, kept: &str) {
         let write = format!(
             r#"{{"action":"set","key":"{key}","ttl":100,"value":"{}"}}"#,
@@ -209,36 +210,28 @@ fn refreshed_keys_survive_a_full_disk() {
         client.put("/kept", "refresh=true&ttl=2&prevExist=true");
         (client.put("/plain", "value=1") == 503).then_some(())
     });
-    // Who renews stays, and who does not goes, as ever.
-    until(
-        "the end of a key that nobody renews",
-        Duration::from_secs(20),
-        || {
-            assert_eq!(client.put("/kept", "refresh=true&ttl=2&prevExist=true"), 200);
-            (!client.has("/left")).then_some(())
-        },
-    );
-    // When not even that fits any more, nobody goes. It takes its time to fill the log.
+    // As usual, refreshed keys stay and the others expire.
+    until("an unrefreshed key to expire", Duration::from_secs(20), || {
+        assert_eq!(client.put("/kept", "refresh=true&ttl=2&prevExist=true"), 200);
+        (!client.has("/left")).then_some(())
+    });
+    // Once there is no space even for renewals, no key expires. Filling the log is slow, so only full runs test this.
     if is_full_run() {
         client.exhaust_renewal_space("/renewed-by-all", "/kept");
         let started = std::time::Instant::now();
-        until("more than the life of a key", Duration::from_secs(20), || {
+        until("the key's TTL to elapse", Duration::from_secs(20), || {
             assert!(client.has("/kept"), "{}", store.log());
             (started.elapsed() > Duration::from_secs(4)).then_some(())
         });
         assert_eq!(client.put("/kept", "refresh=true&ttl=2&prevExist=true"), 503);
     }
     std::fs::remove_file(ballast).unwrap();
-    until(
-        "a renewal after there is room again",
-        SPACE_RECLAIM_TIMEOUT,
-        || (client.put("/kept", "refresh=true&ttl=2&prevExist=true") == 200).then_some(()),
-    );
-    until(
-        "the end of a key that nobody renews",
-        Duration::from_secs(20),
-        || (!client.has("/kept")).then_some(()),
-    );
+    until("a renewal after space is freed", SPACE_RECLAIM_TIMEOUT, || {
+        (client.put("/kept", "refresh=true&ttl=2&prevExist=true") == 200).then_some(())
+    });
+    until("an unrefreshed key to expire", Duration::from_secs(20), || {
+        (!client.has("/kept")).then_some(())
+    });
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! A client of gRPC that can also hold back its requests, or take no responses.
+//! A gRPC test client that can also stall its requests or stop reading responses.
 
 use std::net::SocketAddr;
 
@@ -42,12 +42,12 @@ pub(crate) fn framed(message: &impl Message) -> Bytes {
         .into()
 }
 
-/// One connection.
+/// A single gRPC connection.
 #[derive(Clone)]
 pub(crate) struct GrpcConnection(SendRequest<Bytes>);
 
 impl GrpcConnection {
-    /// With a `window` of 0 it takes no responses.
+    /// Connects with the given HTTP/2 stream window. A `window` of 0 blocks all response data.
     pub(crate) async fn connect(address: SocketAddr, window: u32) -> GrpcConnection {
         let socket = tokio::net::TcpStream::connect(address).await.unwrap();
         socket.set_nodelay(true).unwrap();
@@ -108,7 +108,7 @@ impl GrpcConnection {
     }
 }
 
-/// Reads a response to its end, or until it has `enough` bytes, and returns their number.
+/// Reads a response to its end, or until `min_bytes` have arrived, and returns the byte count.
 pub(crate) async fn read(response: ResponseFuture, min_bytes: usize) -> Result<usize, String> {
     let (parts, mut body) = response.await.map_err(|error| error.to_string())?.into_parts();
     if let Some(message) = parts.headers.get("grpc-message") {

@@ -1,5 +1,5 @@
-//! A terrible day on one host: incidents as operators meet them, one after the other, in an order that a seed gives. After each
-//! all that was answered is there, and what is to run does so within 30 seconds.
+//! Single-host chaos test: injects realistic incidents one at a time in seeded random order. After each, all
+//! acknowledged state must be intact and the expected containers running within 30 seconds.
 
 use std::fs::File;
 use std::process::Command;
@@ -9,17 +9,17 @@ use berth_harness::{rounds, run, until};
 
 use crate::single_host::SingleHost;
 
-/// Days, and with `BERTH_TEST_FULL=1`. Each has every incident once.
+/// Number of rounds, by default and with `BERTH_TEST_FULL=1`. Each round injects every incident once.
 const ROUNDS: usize = 1;
 const FULL_RUN_ROUNDS: usize = 12;
 
-/// Containers that are to run all the time.
+/// Number of containers that must always be running.
 const WEB_CONTAINERS: usize = 3;
 
-/// Longest a command may take.
+/// Timeout for a command.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What goes wrong, and is over when the function returns.
+/// A fault's description and the function that injects it. The fault is over when the function returns.
 type Incident = (&'static str, fn(&mut SingleHost));
 
 const INCIDENTS: [Incident; 8] = [
@@ -33,7 +33,7 @@ const INCIDENTS: [Incident; 8] = [
     ("a clean-up job deletes the run directory", deleted_run_directory),
 ];
 
-/// A container ends, and the engine is killed again and again, before there is room again.
+/// Fills the disk, kills a container, kills the engine repeatedly, then frees the space.
 fn full_disk(host: &mut SingleHost) {
     let ballast = host.disk.fill();
     host.kill_random_container();
@@ -42,7 +42,7 @@ fn full_disk(host: &mut SingleHost) {
         host.engine.restart();
     }
     std::fs::remove_file(ballast).unwrap();
-    // It is not to come back with the power.
+    // Sync the directory so that the ballast file does not reappear after a power failure.
     File::open(host.data_dir()).unwrap().sync_all().unwrap();
 }
 
@@ -51,7 +51,7 @@ fn killed_engine(host: &mut SingleHost) {
     host.engine.restart();
 }
 
-/// A container ends without them. The image is imported once more.
+/// Deletes a layer's files, kills a container, then imports the image again.
 fn lost_layer(host: &mut SingleHost) {
     let image = host.request("GET", "/images/app/json", "");
     let layer = image["RootFS"]["Layers"][0].as_str().unwrap();
@@ -83,14 +83,14 @@ fn deleted_run_directory(host: &mut SingleHost) {
     });
 }
 
-/// An engine finds out what is missing while it runs, and when it starts.
+/// Restarts the engine half of the time: it must detect missing resources both while running and at startup.
 fn maybe_restart(host: &mut SingleHost) {
     if host.random.bool() {
         killed_engine(host);
     }
 }
 
-/// Runs a command in the host's own network.
+/// Runs a command in the test host's network namespace.
 fn run_ok(line: &str) -> String {
     let mut args = line.split(' ');
     let mut command = Command::new(args.next().unwrap());
@@ -116,13 +116,13 @@ fn single_host_recovers_from_random_incidents() {
             println!("{description}");
             inject(&mut host);
             host.wait_for_expected_state();
-            println!("  all is well after {:?}", started.elapsed());
+            println!("  recovered after {:?}", started.elapsed());
         }
     }
     host.finish();
 }
 
-/// Nothing happens between the answer and the end of the power.
+/// The power is cut immediately after the last response.
 #[test]
 fn acknowledged_operations_survive_a_power_cut() {
     let mut host = SingleHost::start(berth_harness::seed(1));

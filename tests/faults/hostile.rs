@@ -1,5 +1,5 @@
-//! Clients that mean ill, are broken or many: slow heads, slow readers, clients that vanish, crowds that idle, watch and leave.
-//! Everybody else is served meanwhile, and nothing is kept of them afterwards.
+//! Malicious, broken or numerous clients: slow headers, slow readers, half-open connections, and thousands of
+//! idle connections or watchers. Other clients must still be served, and no resources may leak.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr};
@@ -14,10 +14,10 @@ use crate::raw::{
     resident_kib, wait_for_no_connections, wrapper_script,
 };
 
-/// Descriptors that are left to other tests of this process.
+/// File descriptors reserved for other tests in this process.
 const RESERVED_FDS: u64 = 600;
 
-/// Raises the limit of open files; gives how many of `wanted` connections can be had.
+/// Raises `RLIMIT_NOFILE` and returns how many of the `wanted` connections it allows.
 fn available_connections(wanted: usize) -> usize {
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
     setrlimit(Resource::RLIMIT_NOFILE, hard, hard).unwrap();
@@ -29,12 +29,12 @@ fn available_connections(wanted: usize) -> usize {
     }
     assert!(
         available > 300,
-        "the limit of open files is too low for any crowd: {hard}"
+        "the limit of open files is too low for this test: {hard}"
     );
     available
 }
 
-/// What takes milliseconds may take so long on a busy machine.
+/// Time limit, on a busy machine, for operations that normally take milliseconds.
 const MAX_LATENCY: Duration = Duration::from_secs(15);
 
 #[test]
@@ -47,19 +47,30 @@ fn slow_headers_and_idle_connections_do_not_block_other_clients() {
     let mut slow = open_connections(address, slow, b"GET /v2/keys HTTP/1.1\r\nHost: t\r\nX-Slow: ");
     let closed = std::thread::scope(|scope| {
         let slow_sender = scope.spawn(|| {
-            until("the end of the slow heads", Duration::from_secs(60), || {
-                let closed = slow
-                    .iter_mut()
-                    .filter_map(|socket| socket.write_all(b"x").err())
-                    .count();
-                (closed == slow.len() || started.elapsed() >= Duration::from_secs(30)).then_some(closed)
-            })
+            until(
+                "slow-header connections to be closed",
+                Duration::from_secs(60),
+                || {
+                    let closed = slow
+                        .iter_mut()
+                        .filter_map(|socket| socket.write_all(b"x").err())
+                        .count();
+                    (closed == slow.len() || started.elapsed() >= Duration::from_secs(30)).then_some(closed)
+                },
+            )
         });
-        expect_low_latency("a client beside slow heads", address);
+        expect_low_latency("a client alongside slow-header connections", address);
         slow_sender.join().unwrap()
     });
-    assert_eq!(closed, slow.len(), "every slow head is cut, dripping or not");
-    println!("{closed} slow heads were cut within {:?}", started.elapsed());
+    assert_eq!(
+        closed,
+        slow.len(),
+        "every slow-header connection is closed, even if it keeps sending"
+    );
+    println!(
+        "{closed} slow-header connections were closed within {:?}",
+        started.elapsed()
+    );
     drop(slow);
     check_idle_connections(&store);
 }
@@ -83,7 +94,7 @@ fn check_idle_connections(store: &Store) {
         "an idle connection holds {bytes_per_connection} bytes"
     );
     drop(idle);
-    wait_for_no_connections(store, "connections that left", Duration::from_secs(60));
+    wait_for_no_connections(store, "closed connections", Duration::from_secs(60));
 }
 
 #[test]
@@ -104,13 +115,13 @@ fn connection_bursts_do_not_leak_memory() {
         // A leak adds to the peak. How much the allocator returns afterwards varies by 7 MiB.
         peaks.push(resident_kib(&store));
         drop(sockets);
-        wait_for_no_connections(&store, "connections that left", Duration::from_secs(60));
+        wait_for_no_connections(&store, "closed connections", Duration::from_secs(60));
     }
-    println!("KiB with each of five crowds: {peaks:?}");
-    // The first crowd makes the allocator's arenas.
+    println!("KiB with each of five bursts: {peaks:?}");
+    // Skip the first burst, which creates the allocator's arenas.
     assert!(
         peaks[4] < peaks[1] + 6 * 1024,
-        "memory grows with each crowd: {peaks:?}"
+        "memory grows with each burst: {peaks:?}"
     );
 }
 
@@ -150,7 +161,7 @@ fn ten_thousand_idle_watchers_are_cheap_and_one_event_reaches_a_thousand() {
         "a quiet watcher was closed"
     );
     drop((idle, notified));
-    wait_for_no_connections(&store, "watches of clients that left", Duration::from_secs(60));
+    wait_for_no_connections(&store, "watches of disconnected clients", Duration::from_secs(60));
 }
 
 #[test]
@@ -159,7 +170,7 @@ fn stalled_readers_are_disconnected() {
     let store = Store::start(&berth(), &scratch);
     let address = store.address();
     let value = format!("value={}", "x".repeat(1 << 20));
-    // All of it together is below what may wait for slow readers.
+    // The total size stays below the limit on bytes buffered for slow readers.
     for number in 0..16 {
         let target = format!("/v2/keys/large/{number}");
         let response = request(address, "PUT", &target, &[FORM], value.as_bytes()).unwrap();
@@ -172,7 +183,7 @@ fn stalled_readers_are_disconnected() {
     let started = Instant::now();
     let mut stuck = open_connections(address, 2, text.as_bytes());
     stuck.extend(open_connections(address, 2, hyper.as_bytes()));
-    // A trickle is hardly better than nothing.
+    // Clients that read only a trickle are disconnected too.
     let mut trickling = open_connections(address, 1, text.as_bytes());
     trickling.extend(open_connections(address, 1, hyper.as_bytes()));
     let all = stuck.len() + trickling.len();
@@ -180,26 +191,29 @@ fn stalled_readers_are_disconnected() {
         (connection_count(&store) == all).then_some(())
     });
     let mut last = Instant::now();
-    until("slow readers to be cut", Duration::from_secs(90), || {
+    until("slow readers to be disconnected", Duration::from_secs(90), || {
         if last.elapsed() > Duration::from_secs(1) {
             last = Instant::now();
             for socket in &mut trickling {
-                // Once the server has cut it, this is the rest of what was on its way.
+                // After the server closes the connection, this only drains data that was in flight.
                 let _ = socket.read(&mut [0; 1024]);
             }
         }
         (connection_count(&store) == 0).then_some(())
     });
-    println!("slow readers were cut after {:?}", started.elapsed());
+    println!("slow readers were disconnected after {:?}", started.elapsed());
     assert!(
         started.elapsed() > Duration::from_secs(25),
         "a reader may pause for half a minute"
     );
     let whole = request(address, "GET", "/v2/keys/large", &[], b"").unwrap();
-    assert!(whole.body.len() > 16 << 20, "whoever reads gets all of it");
+    assert!(
+        whole.body.len() > 16 << 20,
+        "a normal reader gets the full response"
+    );
 }
 
-/// The kernel's timer for the server's side of a connection: 2 is keep-alive.
+/// Returns the active TCP timer of the connection's server side, from `/proc/net/tcp`; 2 is keep-alive.
 fn active_tcp_timer(store: &Store, client: SocketAddr) -> Option<String> {
     let hex = |port: u16| format!(":{port:04X}");
     let table = std::fs::read_to_string("/proc/net/tcp").unwrap();
@@ -216,7 +230,7 @@ fn half_open_connections_are_released() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     let address = store.address();
-    // Whoever says that no more will come gets an answer to what was whole, and is let go of.
+    // A client that half-closes gets responses to its complete requests and is then disconnected.
     for round in 0..50 {
         for target in ["/version", "/v2/keys", "/metrics", "/v2/stats/self"] {
             let text = format!("GET {target} HTTP/1.1\r\nHost: t\r\n\r\n");
@@ -241,7 +255,7 @@ fn half_open_connections_are_released() {
     }
     let limit = Duration::from_secs(30);
     wait_for_no_connections(&store, "half-closed connections", limit);
-    // Whoever says nothing is let go of when the time for a head is over.
+    // A client that sends nothing is disconnected after the header timeout.
     let mut silent = open_connections(address, 50, b"");
     for socket in &mut silent {
         socket.set_read_timeout(Some(limit)).unwrap();
@@ -253,7 +267,7 @@ fn half_open_connections_are_released() {
     }
     wait_for_no_connections(&store, "silent connections", limit);
     drop((partial, watching, silent));
-    // A watcher whose machine is gone says nothing at all: the kernel asks after it.
+    // A watcher whose machine has died sends nothing, so TCP keep-alive must detect it.
     let mut watching = open_connections(
         address,
         1,
@@ -274,7 +288,7 @@ fn low_fd_limit_caps_connections_without_errors() {
     let mut store = Store::start_in(&berth, &scratch.join("store"), &["--snapshot-count", "200"]);
     let address = store.address();
     let raw_request = b"GET /v2/keys HTTP/1.1\r\nHost: t\r\n\r\n";
-    // More than the limit: those beyond wait in the kernel's queue.
+    // Connections beyond the limit wait in the accept backlog.
     let mut sockets = open_connections(address, 400, raw_request);
     let mut served = 0;
     for socket in &mut sockets {
@@ -287,7 +301,7 @@ fn low_fd_limit_caps_connections_without_errors() {
     }
     println!("{served} connections with 300 descriptors");
     assert!((100..290).contains(&served), "{served}");
-    // The member still has descriptors of its own: for new segments of the log, and for images.
+    // The member still has file descriptors in reserve for new log segments and snapshots.
     let mut writer = sockets.swap_remove(0);
     writer.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
     for number in 0..600 {
@@ -298,7 +312,7 @@ fn low_fd_limit_caps_connections_without_errors() {
         writer.write_all(text.as_bytes()).unwrap();
         assert!(read_response(&mut writer).starts_with("HTTP/1.1 20"));
     }
-    // One that leaves makes room for one that waits.
+    // Closing a connection frees a slot for one in the backlog.
     let waiting = &mut sockets[399 - 1];
     assert!(!is_closed(waiting), "a waiting connection was dropped");
     let mut waiting = sockets.pop().unwrap();

@@ -1,4 +1,4 @@
-//! `kill -9` of the store at random moments: every acknowledged write is there afterwards.
+//! Kills the store with SIGKILL at random times and checks that every acknowledged write survives.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,13 +8,13 @@ use berth_harness::{Scratch, Store, request, rounds, until};
 
 use crate::berth;
 
-/// How often the store is killed, and with `BERTH_TEST_FULL`.
+/// Number of kills, by default and with `BERTH_TEST_FULL`.
 const ROUNDS: u64 = 20;
 const FULL_RUN_ROUNDS: u64 = 200;
-/// Writers that keep it busy.
+/// Number of concurrent writers.
 const WRITERS: u64 = 4;
 
-/// Writes `/w/<writer>` = 1, 2, 3 … until told to stop or the store is away; gives the last acknowledged number.
+/// Writes 1, 2, 3 … to `/w/<writer>` until `stop` is set or the store is down. Returns the last acknowledged value.
 fn write_until_stopped(address: SocketAddr, writer: u64, from: u64, stop: &AtomicBool) -> u64 {
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
     let mut acknowledged = from;
@@ -51,11 +51,11 @@ fn stored_value(address: SocketAddr, writer: u64) -> u64 {
 fn kills_lose_no_acknowledged_write() {
     let rounds = rounds(ROUNDS, FULL_RUN_ROUNDS);
     let scratch = Scratch::new();
-    // Few entries between snapshots, so that kills also fall into snapshots and log removal.
+    // Snapshot often, so that some kills land during snapshots and log compaction.
     let mut store = Store::start_in(&berth(), &scratch.join("store"), &["--snapshot-count", "500"]);
     let address = store.address();
     let mut last = vec![0_u64; usize::try_from(WRITERS).unwrap()];
-    // The moments differ and are the same in every run.
+    // A fixed seed makes the kill times reproducible.
     let mut random = fastrand::Rng::with_seed(1);
     for round in 0..rounds {
         let pause = Duration::from_micros(random.u64(..30_000));
@@ -77,10 +77,10 @@ fn kills_lose_no_acknowledged_write() {
         store.restart();
         for (writer, acknowledged) in (0..WRITERS).zip(&acknowledged) {
             let stored = stored_value(address, writer);
-            // One write beyond the last answer may have been on its way.
+            // One unacknowledged write may have been in flight.
             assert!(
                 stored == *acknowledged || stored == acknowledged + 1,
-                "round {round}: writer {writer} was told {acknowledged}, found {stored}"
+                "round {round}: writer {writer} got an acknowledgement for {acknowledged}, found {stored}"
             );
             last[usize::try_from(writer).unwrap()] = stored;
         }

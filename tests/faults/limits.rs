@@ -1,5 +1,5 @@
-//! Every bound on what a client may send or hold, one below it, at it, and one above it: below and at it all is well, above
-//! it the client is told so, and the store serves everybody else.
+//! Tests every client limit just below, at, and just above its value. Requests up to the limit succeed; above
+//! it the client gets an error and other clients are still served.
 
 use std::io::{BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -13,28 +13,28 @@ use crate::raw::{
     FORM, connect, connection_count, is_closed, open_connections, read_headers, read_response, resident_kib,
 };
 
-/// Longest wait for anything.
+/// Timeout for every wait in these tests.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The longest target, in bytes; a longer one is 414.
+/// Maximum length of the request target (URI) in bytes; a longer one gets 414.
 const MAX_TARGET_BYTES: usize = 8 << 10;
-/// The longest head of a request, in bytes, and the most headers; more is 431.
+/// Maximum bytes of request line plus headers, and maximum header count; exceeding either gets 431.
 const MAX_HEADER_BYTES: usize = MAX_TARGET_BYTES + (32 << 10);
 const MAX_HEADERS: usize = 100;
-/// The most fields of query and form.
+/// Maximum number of query and form fields combined.
 const MAX_FIELDS: usize = 32;
-/// The most components of a key.
+/// Maximum number of path components in a key.
 const MAX_KEY_DEPTH: usize = 128;
-/// The longest time to live, in seconds: the last whose end can be named.
+/// Maximum TTL in seconds: the largest whose expiry time is representable.
 const MAX_TTL_SECS: u64 = 9_223_372_036;
-/// The largest form, in bytes; a larger one is 413.
+/// Maximum form size in bytes; a larger one gets 413.
 const MAX_FORM_BYTES: usize = 3 << 19;
-/// Bytes of forms that a test announces.
+/// Total form bytes that a test declares in `Content-Length` without sending them.
 const DECLARED_FORM_BYTES: usize = 64 << 20;
-/// What is read of a body that means nothing; a longer one ends the connection.
+/// Maximum bytes drained from an unused request body; a longer body closes the connection.
 const MAX_DRAINED_BYTES: usize = 256 << 10;
 
-/// The status of the answer to one request, on a connection of its own.
+/// Sends one raw request on a new connection and returns the status code.
 fn status(address: SocketAddr, bytes: &[u8]) -> u16 {
     let mut socket = connect(address);
     socket.write_all(bytes).unwrap();
@@ -42,7 +42,7 @@ fn status(address: SocketAddr, bytes: &[u8]) -> u16 {
     head.split(' ').nth(1).unwrap().parse().unwrap()
 }
 
-/// Asks three times, one below the bound, at it, and above it.
+/// Checks the status codes of requests of size `limit - 1`, `limit` and `limit + 1`.
 fn check_limit(
     address: SocketAddr,
     description: &str,
@@ -83,12 +83,12 @@ fn header_and_uri_limits_are_enforced() {
     assert_eq!(request_of_size(MAX_HEADER_BYTES).len(), MAX_HEADER_BYTES);
     check_limit(
         address,
-        "bytes of a head",
+        "header bytes",
         MAX_HEADER_BYTES,
         request_of_size,
         [200, 200, 431],
     );
-    // Never ended, and no more is read of it than that.
+    // The headers never end; the server stops reading at the limit.
     let endless = get_with(&format!("X: {}", "x".repeat(2 * MAX_HEADER_BYTES)));
     assert_eq!(status(address, endless.trim_end().as_bytes()), 431);
     let target = |bytes: usize| {
@@ -188,7 +188,7 @@ fn body_limits_are_enforced() {
         chunked,
         [200, 200, 413],
     );
-    // A body that means nothing is passed over, or the connection ends with the answer.
+    // An unused body is drained; if it is too long, the connection closes after the response.
     for (bytes, stays_open) in [
         (MAX_DRAINED_BYTES - 1, true),
         (MAX_DRAINED_BYTES, true),
@@ -197,7 +197,7 @@ fn body_limits_are_enforced() {
         let mut socket = connect(address);
         let text = format!("GET /v2/keys HTTP/1.1\r\nHost: t\r\nContent-Length: {bytes}\r\n\r\n");
         socket.write_all(text.as_bytes()).unwrap();
-        // The server may close before all of it is sent.
+        // The server may close the connection before the whole body is sent.
         let sent = socket.write_all("x".repeat(bytes).as_bytes());
         if stays_open {
             sent.unwrap();
@@ -205,14 +205,14 @@ fn body_limits_are_enforced() {
             socket.write_all(get_with("").as_bytes()).unwrap();
             assert!(read_response(&mut socket).starts_with("HTTP/1.1 200 "));
         } else {
-            until("the end of the connection", TIMEOUT, || {
+            until("the connection to close", TIMEOUT, || {
                 is_closed(&mut socket).then_some(())
             });
         }
     }
 }
 
-/// A form that is announced and not sent.
+/// Sends headers that declare a form of `bytes` bytes, but no body.
 fn send_headers_only(address: SocketAddr, bytes: usize) -> (TcpStream, String) {
     let mut socket = connect(address);
     let text = format!(
@@ -243,11 +243,11 @@ fn declared_but_unsent_bodies_do_not_block_writes() {
     }
     let small = put("/v2/keys/small", "v");
     assert_eq!(status(address, small.as_bytes()), 201);
-    assert_eq!(status(address, get_with("").as_bytes()), 200, "reads go on");
+    assert_eq!(status(address, get_with("").as_bytes()), 200, "reads still work");
     drop(held);
 }
 
-/// Opens a watch; gives the status with it.
+/// Opens a watch. Returns the socket and the response's status line and headers.
 fn watch(address: SocketAddr) -> (TcpStream, String) {
     let mut socket = connect(address);
     socket
@@ -271,9 +271,9 @@ fn max_watches_is_enforced() {
         .collect();
     let (_, head) = watch(address);
     assert!(head.starts_with("HTTP/1.1 503 "), "{head}");
-    assert!(!open.iter_mut().any(is_closed), "those there are go on");
+    assert!(!open.iter_mut().any(is_closed), "existing watches stay open");
     drop(open.pop());
-    let last = until("room for a watch", TIMEOUT, || {
+    let last = until("a free watch slot", TIMEOUT, || {
         let (socket, head) = watch(address);
         head.starts_with("HTTP/1.1 200 ").then_some(socket)
     });
@@ -308,7 +308,7 @@ fn max_connections_is_enforced() {
     until(description, TIMEOUT, || {
         (connection_count(&store) == 3).then_some(())
     });
-    // It is in the kernel's queue: what is asked on the others is answered, and this one is not.
+    // The fourth connection sits in the accept backlog, so only the other three get responses.
     for socket in &mut open {
         socket.write_all(get_with("").as_bytes()).unwrap();
         read_response(socket);
@@ -342,7 +342,7 @@ fn max_connections_per_address_is_enforced() {
         read_response(socket);
     }
     let mut excess = connect(address);
-    until("the end of a fourth connection", TIMEOUT, || {
+    until("the fourth connection to close", TIMEOUT, || {
         is_closed(&mut excess).then_some(())
     });
     let get_from_other_ip = |target: &str| {
@@ -361,18 +361,18 @@ fn max_connections_per_address_is_enforced() {
         metrics.stdout
     );
     drop(open.pop());
-    until("room for another connection", TIMEOUT, || {
+    until("a free connection slot", TIMEOUT, || {
         let mut socket = connect(address);
         (socket.write_all(get_with("").as_bytes()).is_ok() && !is_closed(&mut socket)).then_some(())
     });
 }
 
-/// Values of a MiB each in the directory that slow readers ask for.
+/// Number of 1 MiB values in the directory that the slow readers request.
 const VALUE_COUNT: usize = 16;
-/// The bound on what waits for them, in MiB.
+/// Limit on response data buffered for slow readers, in MiB.
 const MAX_BUFFERED_MIB: usize = 128;
 
-/// What the store says that waits for slow readers, in bytes.
+/// Bytes buffered for slow readers, according to the store's metrics.
 fn buffered_bytes(address: SocketAddr) -> usize {
     let metrics = request(address, "GET", "/metrics", &[], b"").unwrap().text();
     let line = metrics
@@ -395,33 +395,35 @@ fn responses_buffered_for_slow_readers_are_limited() {
     let before = resident_kib(&store);
     let mut slow = Vec::new();
     let mut peak = 0;
-    // One after the other, so that it is known who has waited longest. Every second one is answered by another part.
+    // Connect sequentially, so that the oldest reader is known. The `Expect` header sends every second
+    // request through the server's other HTTP code path.
     for number in 0..4 * MAX_BUFFERED_MIB / VALUE_COUNT {
         let extra_header = ["", "Expect: nothing\r\n"][number % 2];
         let text = format!("GET /v2/keys/large HTTP/1.1\r\nHost: t\r\n{extra_header}\r\n");
         let socket = open_connections(address, 1, text.as_bytes()).remove(0);
-        until("an answer to begin", TIMEOUT, || socket.peek(&mut [0]).ok());
+        until("the first response byte", TIMEOUT, || socket.peek(&mut [0]).ok());
         slow.push(socket);
         peak = peak.max(buffered_bytes(address));
     }
-    let description = "those who waited longest to be cut";
+    let description = "the oldest readers to be disconnected";
     let remaining = until(description, Duration::from_secs(20), || {
         Some(connection_count(&store)).filter(|remaining| *remaining <= slow.len() / 2)
     });
-    // The allocator keeps some of what it got, and gives back the rest in its own time; all the answers would be twice as much.
+    // The allocator retains some freed memory and releases the rest lazily. Buffering all responses would
+    // take twice this limit.
     let max_kib = 1024 * 2 * MAX_BUFFERED_MIB as u64;
-    let held = until("memory to be given back", TIMEOUT, || {
+    let held = until("memory to be released", TIMEOUT, || {
         Some(resident_kib(&store).saturating_sub(before)).filter(|held| *held < max_kib)
     });
     println!(
-        "{remaining} of {} slow readers are left; at most {peak} bytes waited, {held} KiB are held",
+        "{remaining} of {} slow readers are left; at most {peak} bytes were buffered, {held} KiB are held",
         slow.len()
     );
     assert!(
         (MAX_BUFFERED_MIB / 2) << 20 < peak && peak <= MAX_BUFFERED_MIB << 20,
-        "{peak} bytes waited"
+        "{peak} bytes were buffered"
     );
-    // Whoever came last is still served, and so is a reader that reads.
+    // The newest slow reader is still served, and so is a normal client.
     let mut last = BufReader::new(slow.pop().unwrap());
     assert!(read_response(&mut last).len() > VALUE_COUNT << 20);
     let whole = request(address, "GET", "/v2/keys/large", &[], b"").unwrap();
@@ -444,23 +446,27 @@ fn events_buffered_for_slow_watchers_are_limited() {
     let mut fast_reader = Process::start(&mut curl, &scratch.join("curl"));
     let value = format!("value={}", "x".repeat(1 << 20));
     let mut peak = 0;
-    // Far fewer than the events that a stream may lag behind by.
+    // Far fewer events than the maximum lag of a watch stream.
     for _ in 0..100 {
         let target = "/v2/keys/s?noValueOnSuccess=true";
         let response = request(address, "PUT", target, &[FORM], value.as_bytes());
         assert!(response.unwrap().status < 300);
         peak = peak.max(buffered_bytes(address));
     }
-    println!("at most {peak} bytes waited");
-    // One event has the value before, too, and one more may have come by the time at which those who lag are gone.
+    println!("at most {peak} bytes were buffered");
+    // Allow a margin: each event also carries the previous value, and one more event may arrive before the
+    // lagging watchers are dropped.
     assert!(
         (MAX_BUFFERED_MIB / 2) << 20 < peak && peak <= (MAX_BUFFERED_MIB + 16) << 20,
-        "{peak} bytes waited"
+        "{peak} bytes were buffered"
     );
     for socket in &mut slow {
         until("a lagging stream to end", Duration::from_secs(20), || {
             is_closed(socket).then_some(())
         });
     }
-    assert!(fast_reader.exit_status().is_none(), "a reader that reads goes on");
+    assert!(
+        fast_reader.exit_status().is_none(),
+        "a watcher that keeps up stays connected"
+    );
 }

@@ -1,6 +1,7 @@
-//! The store under kills, a full disk and damaged data, and one host on a terrible day: nothing acknowledged is ever lost.
-#![allow(clippy::print_stdout, reason = "what was measured belongs into the output")]
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on says so by a panic")]
+//! Fault injection: kills, a full disk and corrupt data for the store, and a chaos test of a single host.
+//! Nothing acknowledged may be lost.
+#![allow(clippy::print_stdout, reason = "tests print their measurements")]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod clocks;
 mod disk;

@@ -1,4 +1,5 @@
-//! Keys that are all due within the same second: they go soon, none before its time, and everybody else is served meanwhile.
+//! Mass expiry: many keys expire in the same second. They must be removed promptly but never early, while
+//! other clients are still served.
 
 use std::collections::HashMap;
 use std::io::{BufReader, Write};
@@ -12,25 +13,25 @@ use berth_harness::{Scratch, Store, rounds};
 use crate::berth;
 use crate::raw::{connect, read_response};
 
-/// How many keys are due, and with `BERTH_TEST_FULL`, unless `BERTH_TEST_DUE_KEYS` says another number: a million takes a
-/// debug build minutes to write.
+/// Number of expiring keys, by default and with `BERTH_TEST_FULL`. `BERTH_TEST_DUE_KEYS` overrides it; a
+/// debug build takes minutes to write a million.
 const KEY_COUNT: usize = 40_000;
 const FULL_RUN_KEY_COUNT: usize = 200_000;
-/// Connections that write them.
+/// Number of concurrent writer connections.
 const WRITERS: usize = 200;
-/// Requests sent at a time by each, to a directory of their own.
+/// Pipelined requests per batch; each batch writes to its own directory.
 const BATCH_SIZE: usize = 200;
-/// Keys a second that are written at least. All are due when so fast a writer would have written them; later ones get the
-/// shortest time there is.
+/// Assumed minimum write rate, in keys per second. All keys expire when writing at this rate would finish;
+/// keys written later get the minimum TTL.
 const MIN_WRITE_RATE: usize = 12_000;
-/// Keys a second that are gone at least, from that moment on.
+/// Minimum required expiry rate once the keys are due, in keys per second.
 const MIN_EXPIRY_RATE: usize = 7_000;
-/// Beside the time for the keys themselves, on a busy machine.
+/// Extra time allowed for the expiry on a busy machine.
 const EXPIRY_MARGIN: Duration = Duration::from_secs(60);
-/// No answer takes longer meanwhile, on a busy machine: an idle one needs milliseconds.
+/// Maximum request latency during the expiry, on a busy machine; an idle one needs milliseconds.
 const MAX_LATENCY: Duration = Duration::from_secs(15);
 
-/// A million keys: `BERTH_TEST_DUE_KEYS=1000000 cargo xtask test due_in_one_second`.
+/// To run with a million keys: `BERTH_TEST_DUE_KEYS=1000000 cargo xtask test due_in_one_second`.
 #[test]
 fn many_keys_due_in_one_second_expire_promptly() {
     let key_count = std::env::var("BERTH_TEST_DUE_KEYS")
@@ -70,7 +71,7 @@ fn many_keys_due_in_one_second_expire_promptly() {
     check_latencies(probe, *earliest.values().min().unwrap());
 }
 
-/// Ends the look at others also when the test panics: nobody would see why.
+/// Stops the latency probe thread even if the test panics; otherwise the test would hang and hide the failure.
 struct StopOnDrop<'a>(&'a AtomicBool);
 
 impl Drop for StopOnDrop<'_> {
@@ -79,7 +80,7 @@ impl Drop for StopOnDrop<'_> {
     }
 }
 
-/// Writes one row of keys; gives the moment before which none of them may go.
+/// Writes one batch of keys and returns their earliest allowed expiry time.
 fn write_batch(address: SocketAddr, batch: usize, remaining: Duration) -> Instant {
     let mut socket = connect(address);
     let mut reader = BufReader::new(socket.try_clone().unwrap());
@@ -97,7 +98,7 @@ fn write_batch(address: SocketAddr, batch: usize, remaining: Duration) -> Instan
     sent + Duration::from_secs(ttl)
 }
 
-/// Looks at one row after the other until all are empty. None is before its time, and each look is answered soon.
+/// Polls the batch directories until all are empty, checking that no key expires early and that every poll is fast.
 fn wait_for_expiry(address: SocketAddr, earliest: &HashMap<usize, Instant>) {
     let keys = earliest.len() * BATCH_SIZE;
     let limit = EXPIRY_MARGIN + Duration::from_secs((keys / MIN_EXPIRY_RATE) as u64);
@@ -114,26 +115,26 @@ fn wait_for_expiry(address: SocketAddr, earliest: &HashMap<usize, Instant>) {
             max_latency = max_latency.max(sent_at.elapsed());
             assert!(
                 remaining == BATCH_SIZE || Instant::now() >= earliest[batch],
-                "row {batch} lost keys before their time"
+                "keys of batch {batch} expired early"
             );
             remaining > 0
         });
         let late = Instant::now().saturating_duration_since(last_due);
         assert!(
             late < limit,
-            "{} rows are still there {late:?} late",
+            "{} batches still exist {late:?} late",
             batches.len()
         );
     }
     let late = Instant::now().saturating_duration_since(last_due);
-    println!("all were gone {late:?} after the last was due; the slowest look took {max_latency:?}");
+    println!("all were gone {late:?} after the last was due; the slowest poll took {max_latency:?}");
     assert!(
         max_latency < MAX_LATENCY,
-        "the member did not answer for {max_latency:?}"
+        "the member did not respond for {max_latency:?}"
     );
 }
 
-/// Writes and reads, one after the other, until it is over: when each was asked, and how long it took.
+/// Alternates writes and reads until `stop` is set. Returns each request's start time and latency.
 fn sample_latencies(address: SocketAddr, stop: &AtomicBool) -> [Vec<(Instant, Duration)>; 2] {
     let mut reader = BufReader::new(connect(address));
     let mut timed_request = |text: &str| {
@@ -153,7 +154,7 @@ fn sample_latencies(address: SocketAddr, stop: &AtomicBool) -> [Vec<(Instant, Du
     [writes, reads]
 }
 
-/// What a healthy client saw since the first key was due.
+/// Prints and checks the latencies sampled since the first key was due.
 fn check_latencies(samples: [Vec<(Instant, Duration)>; 2], first_due: Instant) {
     for (method, method_samples) in ["PUT", "GET"].into_iter().zip(samples) {
         let during_expiry = method_samples
@@ -162,13 +163,13 @@ fn check_latencies(samples: [Vec<(Instant, Duration)>; 2], first_due: Instant) {
         let mut elapsed: Vec<Duration> = during_expiry.map(|(_, elapsed)| elapsed).collect();
         assert!(
             elapsed.len() > 100,
-            "only {} times {method} meanwhile",
+            "only {} {method} requests during the expiry",
             elapsed.len()
         );
         elapsed.sort();
         let (p99, max_latency) = (elapsed[elapsed.len() * 99 / 100], elapsed[elapsed.len() - 1]);
         println!(
-            "{method} beside it, {} times: p99 {p99:?}, longest {max_latency:?}",
+            "{method} during the expiry, {} times: p99 {p99:?}, longest {max_latency:?}",
             elapsed.len()
         );
         assert!(max_latency < MAX_LATENCY, "{method} took {max_latency:?}");

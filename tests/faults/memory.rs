@@ -1,4 +1,4 @@
-//! A member in a cgroup of 512 MiB, and the requests that could make it hold more.
+//! Runs a member in a 512 MiB cgroup and sends requests that could push it over that limit.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -18,11 +18,13 @@ struct Cgroup(PathBuf);
 
 impl Drop for Cgroup {
     fn drop(&mut self) {
-        eventually("the cgroup's end", TIMEOUT, || std::fs::remove_dir(&self.0).ok());
+        eventually("the cgroup to be removed", TIMEOUT, || {
+            std::fs::remove_dir(&self.0).ok()
+        });
     }
 }
 
-/// The kernel kills it if it needs more than [`MEMORY_LIMIT`].
+/// A store that is OOM-killed if it uses more than [`MEMORY_LIMIT`].
 pub(crate) struct MemoryLimitedStore {
     pub(crate) store: Store,
     _cgroup: Cgroup,
@@ -253,7 +255,7 @@ fn lock_waiters_and_unsent_bodies_reserve_no_memory_and_deadline_cancels_wait() 
         lock(2).to_string().as_bytes(),
     );
     assert_eq!(timed_out.unwrap().status, 504);
-    eventually("the waiter's key to go", TIMEOUT, || {
+    eventually("the waiter's key to be deleted", TIMEOUT, || {
         v3.get("job/2").unwrap().is_none().then_some(())
     });
 

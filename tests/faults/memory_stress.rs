@@ -1,4 +1,5 @@
-//! Greedy, slow, silent and oversized clients of v2 and v3 at once, against a member in a cgroup. A seed chooses them.
+//! Memory stress test: a seeded random mix of greedy, slow, stalled and oversized v2 and v3 requests against
+//! a member in a memory cgroup.
 
 use std::future::pending;
 use std::net::SocketAddr;
@@ -17,7 +18,7 @@ use crate::memory::{HTTP2_WINDOW, MemoryLimitedStore, TIMEOUT, txn_of};
 const LARGE_VALUE_BYTES: usize = 1_000_000;
 const ROUND_DURATION: Duration = Duration::from_secs(6);
 
-/// What a client does after it has sent its bytes.
+/// How a client reads the response after sending its request.
 #[derive(Clone, Copy)]
 enum ReadMode {
     All,
@@ -25,17 +26,21 @@ enum ReadMode {
     Nothing,
 }
 
-/// A kind of client, and the most connections or calls of it in one round.
+/// A kind of client, with its maximum number of connections or calls per round.
 enum Client {
     Http(usize, Bytes, ReadMode),
-    /// Calls that are read to their end.
+    /// gRPC calls whose responses are read completely.
     Calls(usize, &'static str, Bytes),
-    /// Calls that are neither finished nor read.
+    /// gRPC calls whose requests are never finished and whose responses are never read.
     Abandoned(usize, &'static str, Bytes),
 }
 
 fn http(request_line: &str, content_length: usize, body: &str) -> Bytes {
-    format!("{request_line} HTTP/1.1\r\nHost: a\r\nContent-Type: application/x-www-form-urlencoded\r\nContent-Length: {content_length}\r\n\r\n{body}").into()
+    format!(
+        "{request_line} HTTP/1.1\r\nHost: a\r\nContent-Type: \
+     application/x-www-form-urlencoded\r\nContent-Length: {content_length}\r\n\r\n{body}"
+    )
+    .into()
 }
 
 fn clients() -> Vec<Client> {
@@ -46,20 +51,20 @@ fn clients() -> Vec<Client> {
     );
     let everything = r#"{"key":"AA==","range_end":"AA=="}"#;
     vec![
-        // Greedy.
+        // Greedy clients: many or large requests.
         Client::Http(24, complete_request("PUT /v2/keys/hot", &form), ReadMode::All),
         Client::Calls(30, "KV/Put", large.clone()),
         Client::Calls(3_000, "KV/Put", framed(&put("small", 100))),
         Client::Calls(300, "KV/Range", framed(&range("cold/0", ""))),
         Client::Abandoned(1_500, "Watch/Watch", framed(&watch(vec![b'k'; 60_000]))),
-        // Slow.
+        // Slow readers.
         Client::Http(40, complete_request("GET /v2/keys/cold", ""), ReadMode::Slowly),
         Client::Http(
             20,
             complete_request("POST /v3/kv/range", everything),
             ReadMode::Slowly,
         ),
-        // Silent.
+        // Stalled clients that stop sending or never read.
         Client::Http(40, http("PUT /v2/keys/never", 3 << 19, &form), ReadMode::Nothing),
         Client::Http(
             100,
@@ -71,7 +76,7 @@ fn clients() -> Vec<Client> {
         Client::Abandoned(600, "KV/Put", large.slice(..LARGE_VALUE_BYTES)),
         Client::Abandoned(1_000, "KV/Range", framed(&range("\0", "\0"))),
         Client::Abandoned(1_000, "Watch/Watch", framed(&watch("hot"))),
-        // Oversized.
+        // Oversized requests.
         Client::Http(
             10,
             complete_request("PUT /v2/keys/never", &form.repeat(4)),
@@ -87,7 +92,7 @@ fn clients() -> Vec<Client> {
     ]
 }
 
-/// The member may close any of these connections.
+/// Sends a raw request and reads the response as `read_mode` says. The member may close the connection at any time.
 async fn send(address: SocketAddr, request: Bytes, read_mode: ReadMode) -> Option<()> {
     let mut socket = TcpStream::connect(address).await.ok()?;
     socket.write_all(&request).await.ok()?;
@@ -123,7 +128,7 @@ async fn abandon(address: SocketAddr, count: usize, method: &'static str, reques
     pending().await
 }
 
-/// Starts all kinds in a random order and number. Their connections end with the runtime.
+/// Starts every kind of client in random order and number. Their connections close when the runtime is dropped.
 fn run_round(address: SocketAddr, clients: &mut [Client], random: &mut fastrand::Rng) {
     random.shuffle(clients);
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -169,7 +174,7 @@ fn member_survives_abusive_clients_and_accepts_all_normal_writes() {
     for _ in 0..rounds(2, 30) {
         let revision = std::thread::scope(|scope| {
             let load = scope.spawn(|| run_round(address, &mut clients, &mut random));
-            until("the end of the round", 2 * TIMEOUT, || {
+            until("the round to finish", 2 * TIMEOUT, || {
                 let (key, value) = (
                     format!("own/{}", written.len()),
                     &value[..if written.len() % 20 == 19 { 100_000 } else { 500 }],
@@ -181,12 +186,12 @@ fn member_survives_abusive_clients_and_accepts_all_normal_writes() {
                 load.is_finished().then_some(revision)
             })
         });
-        // A full store refuses every client's puts.
+        // Compact, because a store over its quota rejects puts from every client.
         member
             .v3_client()
             .ok("kv/compaction", &json!({ "revision": revision }));
     }
-    eventually("the memory to be given back", TIMEOUT, || {
+    eventually("the memory to be released", TIMEOUT, || {
         (member.metric("berth_memory_clients_bytes") < 256 << 10).then_some(())
     });
     let status = std::fs::read_to_string(format!("/proc/{}/status", member.store.id())).unwrap();

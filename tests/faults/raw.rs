@@ -1,4 +1,4 @@
-//! Connections whose bytes are written as they stand, crowds of them, and what the kernel says of a store that has them.
+//! Test helpers for raw TCP connections, and for reading a store's connection count and memory use from `/proc`.
 
 use std::collections::BTreeSet;
 use std::io::{ErrorKind, Read, Write};
@@ -18,7 +18,7 @@ pub(crate) fn connect(address: SocketAddr) -> TcpStream {
     socket
 }
 
-/// Opens connections that each begin with some bytes.
+/// Opens `count` connections and sends `bytes` on each.
 pub(crate) fn open_connections(address: SocketAddr, count: usize, bytes: &[u8]) -> Vec<TcpStream> {
     (0..count)
         .map(|_| {
@@ -29,18 +29,22 @@ pub(crate) fn open_connections(address: SocketAddr, count: usize, bytes: &[u8]) 
         .collect()
 }
 
-/// Reads up to the end of a head; what follows is left where it is.
+/// Reads the status line and headers, leaving the body unread.
 pub(crate) fn read_headers(socket: &mut impl Read) -> String {
     let mut head = Vec::new();
     let mut byte = [0];
     while !head.ends_with(b"\r\n\r\n") {
-        assert_eq!(socket.read(&mut byte).unwrap(), 1, "closed within a head");
+        assert_eq!(
+            socket.read(&mut byte).unwrap(),
+            1,
+            "connection closed in the middle of the headers"
+        );
         head.push(byte[0]);
     }
     String::from_utf8(head).unwrap()
 }
 
-/// Reads one whole answer of a known length.
+/// Reads one complete response that has a `Content-Length`.
 pub(crate) fn read_response(socket: &mut impl Read) -> String {
     let head = read_headers(socket);
     let length = head
@@ -51,7 +55,7 @@ pub(crate) fn read_response(socket: &mut impl Read) -> String {
     head + &String::from_utf8(body).unwrap()
 }
 
-/// Whether the server has closed the connection; what it sent before is thrown away.
+/// Whether the server has closed the connection. Discards any unread data.
 pub(crate) fn is_closed(socket: &mut TcpStream) -> bool {
     socket.set_nonblocking(true).unwrap();
     let mut bytes = [0; 4096];
@@ -76,12 +80,12 @@ pub(crate) fn resident_kib(store: &Store) -> u64 {
     line.trim().trim_end_matches(" kB").parse().unwrap()
 }
 
-/// The connections that a store holds. A line of the kernel's table without an inode is of a connection that nobody has
-/// accepted yet, or that was let go of; no other descriptor of the store counts, and no earlier client. A table that changes
-/// while it is read may miss a line or show one twice.
+/// Counts the store's client connections in `/proc/net/tcp`, which excludes its other file descriptors.
+/// Entries without an inode are skipped: they are not accepted yet, or already closed. If the table changes
+/// during the read, an entry may be missed or repeated.
 pub(crate) fn connection_count(store: &Store) -> usize {
     let std::net::IpAddr::V4(ip) = store.address().ip() else {
-        panic!("{} is in another table", store.address());
+        panic!("{} is not an IPv4 address", store.address());
     };
     let listen_address = format!(
         "{:08X}:{:04X}",
@@ -101,14 +105,14 @@ pub(crate) fn connection_count(store: &Store) -> usize {
     remotes.collect::<BTreeSet<String>>().len()
 }
 
-/// Waits until all connections are let go of.
+/// Waits until the store has closed all client connections.
 pub(crate) fn wait_for_no_connections(store: &Store, description: &str, timeout: Duration) {
     until(description, timeout, || {
         (connection_count(store) == 0).then_some(())
     });
 }
 
-/// The 99th percentile of writes and reads by one client on one connection.
+/// Measures the p99 latency of writes and reads on one connection.
 pub(crate) fn p99_latency(address: SocketAddr) -> Duration {
     let mut socket = connect(address);
     let mut latencies: Vec<Duration> = (0..200)
@@ -129,9 +133,10 @@ pub(crate) fn p99_latency(address: SocketAddr) -> Duration {
     latencies[latencies.len() * 99 / 100]
 }
 
-/// A healthy client is served fast; other programs on this machine may spoil a measurement, not several.
+/// Asserts that a well-behaved client sees low latency. Retries, because other load on the machine can spoil
+/// a single measurement.
 pub(crate) fn expect_low_latency(description: &str, address: SocketAddr) {
-    // Whoever is held up waits for seconds; on a busy machine all wait a little.
+    // A blocked client would wait for seconds; a busy machine adds far less.
     let max_latency = Duration::from_millis(500);
     let p99 = until(description, Duration::from_secs(20), || {
         Some(p99_latency(address)).filter(|p99| *p99 < max_latency)
@@ -139,7 +144,7 @@ pub(crate) fn expect_low_latency(description: &str, address: SocketAddr) {
     println!("{description}: p99 {p99:?}");
 }
 
-/// A program that runs berth by way of a shell's line; `$B` is the real one.
+/// Creates a wrapper script that runs berth through a shell command, in which `$B` is the real binary.
 pub(crate) fn wrapper_script(scratch: &Scratch, shell_command: &str) -> Berth {
     use std::os::unix::fs::PermissionsExt as _;
     let path = scratch.join("wrapped");

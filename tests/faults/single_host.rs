@@ -1,4 +1,5 @@
-//! A host of its own with an engine on a small disk, and all that the engine has promised.
+//! Test fixture: an isolated host with an engine on a small disk, and a model of the state that the engine
+//! has acknowledged.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,41 +17,41 @@ use serde_json::Value;
 
 use crate::berth;
 
-/// In this time all runs again, whatever has happened.
+/// Time allowed for everything to be running again after any fault.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long a container has for an answer.
+/// Timeout for an HTTP response from a container.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 const DISK_SIZE_MIB: u64 = 512;
 
-/// The first published port. The host has a network of its own.
+/// The first published port. The host has its own network namespace.
 const FIRST_PORT: u16 = 8000;
 
-/// Networks that a long story makes at the most: the engine has subnets for some 28.
+/// Maximum number of networks that a long run creates; the engine has subnets for about 28.
 const MAX_NETWORKS: usize = 16;
 
-/// What the engine has answered for.
+/// The objects that the engine has acknowledged and must not lose.
 #[derive(Debug, Default)]
 struct ExpectedState {
-    /// Containers, with the port that one answers at which is to run.
+    /// Containers by name, with the published port if the container should be running.
     containers: BTreeMap<String, Option<u16>>,
     volumes: BTreeSet<String>,
     networks: BTreeSet<String>,
     tags: BTreeSet<String>,
 }
 
-/// What differs from it.
+/// The latest mismatch between actual and expected state, for the timeout message.
 #[derive(Default)]
 struct StateMismatch(RefCell<String>);
 
 impl fmt::Display for StateMismatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "all that was promised: {}", self.0.borrow())
+        write!(f, "the expected state: {}", self.0.borrow())
     }
 }
 
-/// The host.
+/// The host under test.
 #[derive(Debug)]
 pub(crate) struct SingleHost {
     pub(crate) engine: Engine,
@@ -62,7 +63,7 @@ pub(crate) struct SingleHost {
 }
 
 impl SingleHost {
-    /// Starts it in a network of its own, which is the calling thread's from now on.
+    /// Moves the calling thread into a new network namespace and starts the engine there.
     pub(crate) fn start(seed: u64) -> Self {
         need_root();
         enter_new_netns();
@@ -89,7 +90,7 @@ impl SingleHost {
         self.scratch.join("run")
     }
 
-    /// Makes the image of all containers, or what is missing of it.
+    /// Imports the image that all containers use, restoring any missing parts.
     pub(crate) fn import_image(&self) {
         let rootfs = std::fs::read(busybox_rootfs(self.scratch.path())).unwrap();
         let target = "/images/create?fromSrc=-&repo=app&tag=latest";
@@ -124,7 +125,7 @@ impl SingleHost {
         format!("{kind}{}", self.name_counter)
     }
 
-    /// A container that is to run from now on, whatever happens.
+    /// Starts a web server container that must be running again after every fault.
     pub(crate) fn start_web_container(&mut self) {
         let (name, port) = (self.next_name("web"), FIRST_PORT + self.name_counter);
         let networks: Vec<&String> = self.expected.networks.iter().collect();
@@ -143,7 +144,7 @@ impl SingleHost {
         self.expected.containers.insert(name, Some(port));
     }
 
-    /// Something else that the engine has to keep.
+    /// Performs a random operation whose result the engine must persist.
     pub(crate) fn random_operation(&mut self) {
         match self.random.u8(..6) {
             0 => {
@@ -168,7 +169,7 @@ impl SingleHost {
                 self.expected.containers.insert(name, None);
             }
             4 => {
-                // Stopped by somebody: it stays so.
+                // A manually stopped container must stay stopped.
                 let name = self.next_name("rests");
                 let body = r#"{"Image":"app","Cmd":["sleep","1000"],"HostConfig":{"RestartPolicy":{"Name":"unless-stopped"}}}"#;
                 self.request("POST", &format!("/containers/create?name={name}"), body);
@@ -186,14 +187,14 @@ impl SingleHost {
         }
     }
 
-    /// One of those that are to run.
+    /// Picks a random container that should be running.
     fn random_running_container(&mut self) -> String {
         let all = self.expected.containers.iter().filter(|(_, port)| port.is_some());
         let all: Vec<&String> = all.map(|(name, _)| name).collect();
         all[self.random.usize(..all.len())].clone()
     }
 
-    /// The first processes of all that run, and their keeper.
+    /// The main PIDs of all running containers, and the PID of their keeper.
     fn processes(&self) -> (Vec<Pid>, Pid) {
         let running = self.expected.containers.iter().filter(|(_, port)| port.is_some());
         let processes: Vec<Pid> = running.map(|(name, _)| self.container_pid(name)).collect();
@@ -202,14 +203,14 @@ impl SingleHost {
         (processes, Pid::from_raw(parent.unwrap().parse().unwrap()))
     }
 
-    /// The first process of a running container.
+    /// The main PID of a running container.
     fn container_pid(&self, name: &str) -> Pid {
         let inspected = self.request("GET", &format!("/containers/{name}/json"), "");
         let pid = inspected["State"]["Pid"].as_i64().filter(|pid| *pid > 1);
-        Pid::from_raw(i32::try_from(pid.expect("it runs")).unwrap())
+        Pid::from_raw(i32::try_from(pid.expect("the container is running")).unwrap())
     }
 
-    /// One of the containers ends, and nobody has asked for it.
+    /// Simulates a crash by killing a random container's main process.
     pub(crate) fn kill_random_container(&mut self) {
         let name = self.random_running_container();
         let process = self.container_pid(&name);
@@ -217,20 +218,20 @@ impl SingleHost {
         wait_for_exit(process);
     }
 
-    /// All containers end with their keeper.
+    /// Kills the keeper, which terminates all containers.
     pub(crate) fn kill_keeper(&mut self) {
         let (processes, keeper) = self.processes();
         kill(keeper, Signal::SIGKILL).unwrap();
         processes.into_iter().for_each(wait_for_exit);
     }
 
-    /// The power goes and comes back: of the host's memory nothing is left.
+    /// Simulates a power failure and reboot: all in-memory state of the host is lost.
     pub(crate) fn power_cycle(&mut self) {
         let (processes, keeper) = self.processes();
         self.disk.cut_power();
         self.engine.kill();
         for process in std::iter::once(keeper).chain(processes) {
-            // Some end with their keeper.
+            // Some processes have already died with the keeper.
             let _ = kill(process, Signal::SIGKILL);
             wait_for_exit(process);
         }
@@ -240,7 +241,7 @@ impl SingleHost {
         self.engine.restart();
     }
 
-    /// Waits until all is as it was promised.
+    /// Waits until the actual state matches the expected state.
     pub(crate) fn wait_for_expected_state(&self) {
         let difference = StateMismatch::default();
         until(&difference, RECOVERY_TIMEOUT, || {
@@ -277,7 +278,7 @@ impl SingleHost {
             if let Some(port) = port
                 && let Err(error) = probe_http(*port)
             {
-                return Some(format!("{name} does not answer at {port}: {error}"));
+                return Some(format!("{name} does not respond on port {port}: {error}"));
             }
         }
         let volumes = names(&self.request("GET", "/volumes", "")["Volumes"], "Name");
@@ -290,7 +291,7 @@ impl SingleHost {
         (!lost.is_empty()).then(|| format!("{lost:?} are gone"))
     }
 
-    /// Removes all, and fails when anything is left.
+    /// Removes everything and fails if any resource has leaked.
     pub(crate) fn finish(mut self) {
         for name in self.expected.containers.keys() {
             self.request("DELETE", &format!("/containers/{name}?force=1"), "");
@@ -301,15 +302,15 @@ impl SingleHost {
     }
 }
 
-/// Waits for the end of a killed process.
+/// Waits for a killed process to exit.
 fn wait_for_exit(process: Pid) {
-    until("the end of a process", RECOVERY_TIMEOUT, || {
+    until("the process to exit", RECOVERY_TIMEOUT, || {
         let state = std::fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
         (state.is_empty() || state.contains(") Z ")).then_some(())
     });
 }
 
-/// Whether something behind a published port speaks HTTP.
+/// Checks that a published port responds to HTTP.
 fn probe_http(port: u16) -> std::io::Result<()> {
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     request_within(address, "GET", "/", &[], b"", RESPONSE_TIMEOUT).map(drop)

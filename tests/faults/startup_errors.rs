@@ -1,4 +1,4 @@
-//! Starts that must be refused, with a message that names the thing.
+//! Startup failures and their error messages, which must name the cause.
 
 use std::net::TcpListener;
 
@@ -64,7 +64,7 @@ fn port_in_use_error_names_the_flag_and_process() {
         &[&gateway[..], &["--listen-client", &address]].concat(),
         &[&expected],
     );
-    // The same program by the name of etcd has etcd's flags.
+    // When invoked as `etcd`, the binary uses etcd's flag names.
     let etcd = scratch.join("etcd");
     std::os::unix::fs::symlink(berth().program(), &etcd).unwrap();
     let url = format!("http://{address}");
@@ -118,7 +118,7 @@ fn a_bit_flip_in_the_log_is_found_and_never_served() {
         .unwrap();
     }
     store.kill();
-    // The first acknowledged value lies far before the log's end: damage there is not a torn tail.
+    // The first acknowledged value is far from the end of the log, so corruption there is not a torn tail.
     let mut damaged = 0;
     let mut dirs = vec![scratch.join("store")];
     while let Some(dir) = dirs.pop() {
@@ -163,7 +163,7 @@ fn corrupt_data_directory_error_suggests_a_remedy() {
     assert_start_fails(
         &[&["store", "--data-dir", data.to_str().unwrap()], &listen[..]].concat(),
         &[
-            "remove this member and add it anew, or restore a backup",
+            "remove this member and add it again, or restore a backup",
             "is damaged",
         ],
     );

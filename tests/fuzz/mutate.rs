@@ -1,33 +1,33 @@
-//! What the fuzz targets run on: a seeded source of noise, the kept inputs, and inputs changed from them.
+//! Shared fuzzing support: a seeded random generator, the corpus, and an input mutator.
 //!
-//! The targets are plain tests of the crates they belong to and take this file in by its path. `BERTH_FUZZ_ROUNDS` asks for
-//! more mutations than a normal run makes, `BERTH_FUZZ_SEED` for others.
+//! Fuzz targets are ordinary tests in their own crates and include this file with `#[path]`.
+//! `BERTH_FUZZ_ROUNDS` sets the number of mutations and `BERTH_FUZZ_SEED` the seed.
 #![allow(dead_code, reason = "no target needs all of it")]
 #![allow(
     clippy::disallowed_methods,
-    reason = "a test reads its inputs and its settings, also in a crate that may not"
+    reason = "tests read files and environment variables, even in crates that forbid it"
 )]
-#![allow(clippy::print_stderr, reason = "what a target panics on is told to people")]
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on says so by a panic")]
+#![allow(clippy::print_stderr, reason = "prints the input that caused a panic")]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::path::Path;
 
-/// Mutations of one target in a normal run.
+/// Default number of mutated inputs per fuzz target.
 pub(crate) const ROUNDS: u64 = 50_000;
 
-/// Changes made to one input, at most.
+/// Maximum number of mutations applied to one input.
 const MOST_CHANGES: usize = 4;
 
 fn setting(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
-/// How many mutations to make of the number that is usual.
+/// The number of fuzz rounds: `BERTH_FUZZ_ROUNDS` if set, else `default`.
 pub(crate) fn rounds(usual: u64) -> u64 {
     setting("BERTH_FUZZ_ROUNDS").unwrap_or(usual)
 }
 
-/// Numbers that look random and are the same in every run.
+/// A deterministic pseudo-random number generator.
 pub(crate) struct Noise(fastrand::Rng);
 
 impl Noise {
@@ -43,12 +43,12 @@ impl Noise {
         self.0.u64(..)
     }
 
-    /// A number below the bound, which is not 0.
+    /// A random number in `0..limit`; `limit` must not be 0.
     pub(crate) fn below(&mut self, bound: usize) -> usize {
         self.0.usize(..bound)
     }
 
-    /// True once in so many times.
+    /// Returns true with probability `1 / times`.
     pub(crate) fn once_in(&mut self, times: usize) -> bool {
         self.below(times) == 0
     }
@@ -61,7 +61,7 @@ impl Noise {
         &from[self.below(from.len())]
     }
 
-    /// A number that sits where things break: small, at a power of two, at the end.
+    /// A boundary value: small, around a power of two, or near `u64::MAX`.
     pub(crate) fn edge(&mut self) -> u64 {
         let near = 1_u64.checked_shl(u32::from(self.byte() % 65)).unwrap_or(0);
         match self.below(4) {
@@ -73,7 +73,7 @@ impl Noise {
     }
 }
 
-/// The kept inputs of a target with their names, in the order of these.
+/// Loads a fuzz target's corpus as (file name, bytes), sorted by name.
 pub(crate) fn corpus(target: &str) -> Vec<(String, Vec<u8>)> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../../tests/fuzz/corpus")
@@ -87,11 +87,11 @@ pub(crate) fn corpus(target: &str) -> Vec<(String, Vec<u8>)> {
         })
         .collect();
     kept.sort();
-    assert!(!kept.is_empty(), "no kept inputs in {}", folder.display());
+    assert!(!kept.is_empty(), "no corpus files in {}", folder.display());
     kept
 }
 
-/// Makes new inputs of old ones.
+/// Generates fuzz inputs by mutating seed inputs.
 pub(crate) struct Mutator<'a> {
     pub(crate) noise: Noise,
     seeds: Vec<Vec<u8>>,
@@ -100,7 +100,7 @@ pub(crate) struct Mutator<'a> {
 }
 
 impl<'a> Mutator<'a> {
-    /// Over the kept inputs of a target and more seeds; `words` are what its inputs are made of.
+    /// Seeds the mutator with the target's corpus and `extra_seeds`. `dictionary` holds tokens of the input format.
     pub(crate) fn new(
         target: &str,
         more: Vec<Vec<u8>>,
@@ -117,7 +117,7 @@ impl<'a> Mutator<'a> {
         }
     }
 
-    /// The next input.
+    /// Generates the next mutated input.
     pub(crate) fn next(&mut self) -> Vec<u8> {
         let Mutator {
             noise, seeds, words, ..
@@ -168,7 +168,7 @@ fn change(noise: &mut Noise, input: &mut Vec<u8>, seeds: &[Vec<u8>], words: &[&[
     }
 }
 
-/// Tells which input it was when a target panics.
+/// A guard that prints the current input if the fuzz target panics.
 pub(crate) struct Naming<'a> {
     pub(crate) round: u64,
     pub(crate) input: &'a [u8],

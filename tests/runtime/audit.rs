@@ -1,4 +1,4 @@
-//! Every known way out has a test that tries it: `escapes.txt` says which, and the tests are there.
+//! Checks that every known container escape in `escapes.txt` lists tests, and that those tests exist.
 
 use std::fs;
 use std::path::{Path, PathBuf};

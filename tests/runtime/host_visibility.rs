@@ -1,11 +1,11 @@
-//! What a container sees of the machine: each hidden and each read-only path, each mount, each device.
+//! What a container can see of the host: masked paths, read-only paths, mounts and devices.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use crate::Fixture;
 
-/// What is hidden, if the host has it.
+/// Paths that are masked if they exist on the host.
 const MASKED_PATHS: &[&str] = &[
     "/proc/acpi",
     "/proc/asound",
@@ -21,10 +21,10 @@ const MASKED_PATHS: &[&str] = &[
     "/sys/firmware",
 ];
 
-/// Of them, what dockerd 20.10 does not hide.
+/// The masked paths that dockerd 20.10 does not mask.
 const MASKED_AFTER_DOCKER_20_10: &[&str] = &["/proc/interrupts", "/sys/devices/virtual/powercap"];
 
-/// What can be read and not written.
+/// Paths that are mounted read-only.
 const READ_ONLY_PATHS: &[&str] = &[
     "/proc/bus",
     "/proc/fs",
@@ -33,7 +33,7 @@ const READ_ONLY_PATHS: &[&str] = &[
     "/proc/sysrq-trigger",
 ];
 
-/// A mount as the kernel lists it: options, type, options of the file system, whatever is mounted on top last.
+/// Parses `mountinfo` into a map from mount point to (mount options, type, superblock options). The topmost mount wins.
 fn parse_mountinfo(text: &str) -> BTreeMap<String, (String, String, String)> {
     let mount = |line: &str| {
         let (mount_fields, fs_fields) = line.split_once(" - ")?;
@@ -64,7 +64,7 @@ fn masked_paths_appear_empty() {
     for path in paths.chain(throttles).filter(|path| Path::new(path).exists()) {
         checked += 1;
         let script = if Path::new(&path).is_dir() {
-            // Empty, and nothing can be made in it.
+            // A masked directory is empty and not writable.
             format!(
                 "ls -A {path} | wc -l 2>/dev/null || ls -A {path}; touch {path}/x 2>/dev/null && echo made; true"
             )
@@ -74,13 +74,10 @@ fn masked_paths_appear_empty() {
         let output = fixture.script(&[], &script);
         assert!(["", "0"].contains(&output.as_str()), "{path}: {output}");
         let mount_table = parse_mountinfo(&fixture.script(&[], "cat /proc/self/mountinfo"));
-        assert!(mount_table.contains_key(&path), "{path} is not covered");
+        assert!(mount_table.contains_key(&path), "{path} is not masked");
     }
-    assert!(
-        checked >= 3,
-        "this host has almost nothing of what is to be hidden"
-    );
-    // Not hidden when asked so: the test would see it.
+    assert!(checked >= 3, "this host has too few of the paths to mask");
+    // Control case: with `systempaths=unconfined` the paths are not masked.
     let unconfined = fixture.script(
         &["--security-opt", "systempaths=unconfined"],
         "cat /proc/self/mountinfo",
@@ -102,7 +99,7 @@ fn read_only_paths_reject_writes() {
         }
         let (options, _, _) = mount_table
             .get(*path)
-            .unwrap_or_else(|| panic!("{path} is no mount of its own"));
+            .unwrap_or_else(|| panic!("{path} is not a separate mount"));
         for option in ["ro", "nosuid", "nodev", "noexec"] {
             assert!(
                 options.split(',').any(|actual| actual == option),
@@ -110,7 +107,7 @@ fn read_only_paths_reject_writes() {
             );
         }
     }
-    // Each kind of write: a setting, a new name, another mode.
+    // Try each kind of write: changing a setting, `mkdir` and `chmod`.
     for script in [
         "echo x > /proc/sys/kernel/core_pattern",
         "echo 1 > /proc/sys/vm/drop_caches",
@@ -135,7 +132,7 @@ fn read_only_paths_reject_writes() {
 #[test]
 fn no_control_group_can_be_changed_from_inside() {
     let fixture = Fixture::new();
-    // Every directory of every tree: no new group, no task moved, no limit lifted, no agent of release.
+    // In every cgroup hierarchy, try to create a cgroup, move a task, lift a limit and set a release agent.
     let script = "find_all() { ls -d /sys/fs/cgroup/* /sys/fs/cgroup/*/docker /sys/fs/cgroup 2>/dev/null; }
         for dir in $(find_all); do
             mkdir $dir/escape && echo made $dir
@@ -195,7 +192,7 @@ fn container_has_exactly_the_expected_mounts() {
             }
         }
     }
-    // Nothing else but what is hidden or read-only, the three files, control groups, and the probe.
+    // The only other mounts are masked and read-only paths, the three files in `/etc`, cgroups and the probe.
     let known = |mount_point: &str| {
         expected.iter().any(|(known, ..)| mount_point == *known)
             || MASKED_PATHS.contains(&mount_point)
@@ -209,13 +206,13 @@ fn container_has_exactly_the_expected_mounts() {
         .filter(|mount_point| !known(mount_point))
         .collect();
     assert!(others.is_empty(), "{others:?}");
-    // None of them is the host's own, shared back to it.
+    // No mount has shared propagation back to the host.
     let shared = fixture.script(&[], "grep -c shared: /proc/self/mountinfo; true");
     assert_eq!(shared, "0");
     fixture.finish();
 }
 
-/// Mode, owner, kind with numbers, and the target of a link, for everything in `/dev`.
+/// Lists everything in `/dev` with its type, mode, owner, and device numbers or link target.
 fn devices(fixture: &Fixture, flags: &[&str]) -> Vec<String> {
     let output = fixture.script(flags, "ls -ln /dev").replace('\r', "");
     let mut entries: Vec<String> = output
@@ -235,7 +232,7 @@ fn devices(fixture: &Fixture, flags: &[&str]) -> Vec<String> {
                 _ => format!("{} {}", fields[fields.len() - 1], &mode[..1]),
             }
         })
-        // A link to the kernel's memory, which is hidden, where the kernel has it.
+        // Ignore the link to the masked `/proc/kcore`, which only some kernels have.
         .filter(|line| line != "core -> /proc/kcore")
         .collect();
     entries.sort();
@@ -268,7 +265,7 @@ fn container_has_exactly_the_expected_devices() {
         .filter(|line| !expected.contains(&line.as_str()))
         .collect();
     assert_eq!(console.len(), 1, "{console:?}");
-    // The terminal's own, not that of the machine.
+    // `/dev/console` is the container's pty (major 136), not the host's console.
     assert!(
         console[0].starts_with("console c") && console[0].contains(" 136,"),
         "{console:?}"
@@ -279,7 +276,7 @@ fn container_has_exactly_the_expected_devices() {
 #[test]
 fn device_access_is_filtered_by_major_and_minor() {
     let fixture = Fixture::new();
-    // A node can be made of any numbers; opening is another matter. Disks, memory, ports, the loop devices, fuse, tun.
+    // `mknod` works for any device number, but opening is denied: disks, memory, I/O ports, loop devices, FUSE, KVM.
     for (kind, major, minor) in [
         ('b', 8, 0),
         ('b', 7, 0),
@@ -302,7 +299,7 @@ fn device_access_is_filtered_by_major_and_minor() {
         let output = fixture.script(&[], &script);
         assert_eq!(output, "made\nrefused", "{kind} {major}:{minor}");
     }
-    // The ones that everybody has can be made again, and work.
+    // Nodes for the default devices can be created and opened.
     for (minor, name) in [(3, "null"), (5, "zero"), (8, "random"), (9, "urandom")] {
         let script = format!("mknod /n c 1 {minor} && head -c 0 /n && echo opened");
         assert_eq!(fixture.script(&[], &script), "opened", "{name}");
@@ -314,17 +311,17 @@ fn device_access_is_filtered_by_major_and_minor() {
 fn ipv6_router_advertisements_are_ignored() {
     let fixture = Fixture::new();
     if !Path::new("/proc/sys/net/ipv6").exists() {
-        // There is nothing that a router could tell.
+        // Without IPv6 in the kernel there are no router advertisements.
         let output = fixture.script(&[], "ls /proc/sys/net");
         assert!(!output.contains("ipv6"), "{output}");
         return fixture.finish();
     }
     let settings = "/proc/sys/net/ipv6/conf/eth0";
     let off = fixture.script(&[], &format!("cat {settings}/disable_ipv6"));
-    assert_eq!(off, "1", "a container without IPv6 hears nothing of it");
+    assert_eq!(off, "1", "IPv6 is disabled on an IPv4-only network");
     if !fixture
         .engine
-        .differs("dockerd leaves it to the kernel, which takes what it is told")
+        .differs("dockerd keeps the kernel default, which accepts router advertisements")
     {
         let docker = &fixture.docker;
         docker.ok(&["network", "create", "--ipv6", "--subnet", "fd00:b0a7::/64", "six"]);

@@ -1,6 +1,6 @@
-//! What containers cannot do, tried from inside by a program of ours; what they see, each line of it; and what is left of
-//! hostile archives and of races. `REFERENCE` runs the same on dockerd, as with `tests/docker_api`.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on says so by a panic")]
+//! Container isolation tests: forbidden operations tried from inside by a probe program, what containers can
+//! see, malicious archives, and races. `REFERENCE` runs them against dockerd, as in `tests/docker_api`.
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod audit;
 mod host_visibility;
@@ -23,14 +23,15 @@ use berth_harness::{Berth, DockerCli, Scratch, busybox_rootfs, clients, need_roo
 
 use reference::{Daemon, skip_on_reference};
 
-/// Longest that a compiler or an archiver may take.
+/// Timeout for commands such as the compiler or `tar`.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn berth() -> Berth {
     Berth::new(env!("CARGO_BIN_EXE_berth"))
 }
 
-/// The program that tries things inside, compiled once: it must not need any library of an image.
+/// The path of the probe program that runs inside containers. It is compiled once, statically, so that it
+/// needs no libraries from the image.
 fn probe() -> &'static Path {
     static PROBE_PATH: OnceLock<PathBuf> = OnceLock::new();
     PROBE_PATH.get_or_init(|| {
@@ -48,20 +49,20 @@ fn probe() -> &'static Path {
             .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/runtime/probe.c"));
         let finished = run(&mut compiler, TIMEOUT);
         assert_eq!(finished.code, 0, "{}", finished.stderr);
-        // It is never replaced: another test may be about to mount it.
+        // Never replace an existing binary: another test may be about to mount it.
         drop(std::fs::hard_link(&temp_file, &program));
         std::fs::remove_file(&temp_file).unwrap();
         program
     })
 }
 
-/// An engine with the image `app`, a client, and the probe.
+/// Test fixture: an engine with the image `app`, a Docker client, and the probe program.
 #[derive(Debug)]
 struct Fixture {
     engine: Daemon,
     docker: DockerCli,
     scratch: Scratch,
-    /// A `-v` that brings the probe into a container, as `/probe`.
+    /// The `-v` value that mounts the probe program at `/probe`.
     probe_mount: String,
 }
 
@@ -70,7 +71,7 @@ impl Fixture {
         Self::start(&[])
     }
 
-    /// With flags of Berth's.
+    /// Starts the fixture with extra Berth engine flags.
     fn start(flags: &[&str]) -> Self {
         need_root();
         let scratch = Scratch::new();
@@ -88,7 +89,7 @@ impl Fixture {
         }
     }
 
-    /// What a command prints in a new container with the probe.
+    /// Runs a command in a new container with the probe mounted and returns its stdout.
     fn run_in_container(&self, flags: &[&str], command: &[&str]) -> String {
         let args = [
             &["run", "--rm", "-v", &self.probe_mount],
@@ -100,12 +101,12 @@ impl Fixture {
         self.docker.ok(&args)
     }
 
-    /// The same of a script.
+    /// Runs a shell script in a new container and returns its stdout.
     fn script(&self, flags: &[&str], script: &str) -> String {
         self.run_in_container(flags, &["sh", "-c", script])
     }
 
-    /// Stops all and fails when anything is left.
+    /// Stops everything and fails if any resource has leaked.
     fn finish(mut self) {
         self.engine.finish();
     }

@@ -1,5 +1,5 @@
-//! Archives that lie, through `docker import` and `docker cp`: refused or taken apart inside, and nothing of the host has
-//! changed.
+//! Feeds malicious tar archives to `docker import` and `docker cp`. Each must be rejected or unpacked inside
+//! the root file system, leaving the host unchanged.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -9,7 +9,7 @@ use berth_harness::run;
 
 use crate::{Fixture, TIMEOUT};
 
-/// One entry: kind, name, what it says (content or target), mode.
+/// A tar entry: type flag, name, content or link target, and mode.
 type Entry<'a> = (u8, &'a str, &'a str, u32);
 
 const FILE: u8 = b'0';
@@ -20,7 +20,7 @@ const BLOCK_DEVICE: u8 = b'4';
 const DIRECTORY: u8 = b'5';
 const PAX: u8 = b'x';
 
-/// An archive of these entries, with nothing made right.
+/// Builds a tar archive from the entries without validating or sanitizing them.
 fn archive(entries: &[Entry<'_>]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for (kind, name, content, mode) in entries {
@@ -41,7 +41,7 @@ fn archive(entries: &[Entry<'_>]) -> Vec<u8> {
         }
         put(257, b"ustar\x0000");
         if [CHAR_DEVICE, BLOCK_DEVICE].contains(kind) {
-            // The host's first disk, or its memory.
+            // Device numbers of the host's first disk (8:0) or `/dev/mem` (1:1).
             put(
                 329,
                 if *kind == BLOCK_DEVICE {
@@ -61,7 +61,7 @@ fn archive(entries: &[Entry<'_>]) -> Vec<u8> {
     bytes
 }
 
-/// A record of an extended header, with its own length in front.
+/// Builds a length-prefixed PAX extended header record.
 fn pax_record(key: &str, value: &str) -> String {
     let rest = format!(" {key}={value}\n");
     let mut length = rest.len() + 1;
@@ -71,7 +71,7 @@ fn pax_record(key: &str, value: &str) -> String {
     format!("{length}{rest}")
 }
 
-/// Everything below a directory with its kind, mode and content.
+/// Lists the path, mode, owner and content of everything under a directory.
 fn snapshot_tree(root: &Path) -> Vec<String> {
     let mut entries = Vec::new();
     let mut pending = vec![root.to_owned()];
@@ -94,10 +94,10 @@ fn snapshot_tree(root: &Path) -> Vec<String> {
     entries
 }
 
-/// A name, and the archive that it stands for.
+/// A test case's name and archive bytes.
 type MaliciousArchive = (&'static str, Vec<u8>);
 
-/// Archives that try to reach `outside`.
+/// Archives that try to reach the host directory `outside`.
 fn malicious_archives(outside: &str) -> Vec<MaliciousArchive> {
     [
         path_traversal_cases(outside),
@@ -109,21 +109,21 @@ fn malicious_archives(outside: &str) -> Vec<MaliciousArchive> {
     .concat()
 }
 
-/// By the names of files.
+/// Path traversal through entry names.
 fn path_traversal_cases(outside: &str) -> Vec<MaliciousArchive> {
     let traversal = format!("../../../../../../../../../..{outside}/climbed");
     let absolute = format!("{outside}/absolute");
     vec![
-        ("climbs", archive(&[(FILE, &traversal, "x", 0o644)])),
+        ("traversal", archive(&[(FILE, &traversal, "x", 0o644)])),
         ("absolute", archive(&[(FILE, &absolute, "x", 0o644)])),
         (
-            "climbs in the middle",
+            "traversal in the middle",
             archive(&[(FILE, "a/../../../../b", "x", 0o644)]),
         ),
     ]
 }
 
-/// Through links of the archive's own.
+/// Escapes through symlinks contained in the archive.
 fn symlink_cases(outside: &str) -> Vec<MaliciousArchive> {
     let through = "l/through";
     let traversal = format!("../../../../../../../..{outside}");
@@ -131,11 +131,11 @@ fn symlink_cases(outside: &str) -> Vec<MaliciousArchive> {
     let link = (SYMLINK, "l", outside, 0o777);
     vec![
         (
-            "through a link of its own",
+            "through an absolute symlink",
             archive(&[link, (FILE, through, "x", 0o644)]),
         ),
         (
-            "through a link that climbs",
+            "through a symlink with traversal",
             archive(&[
                 (DIRECTORY, "d", "", 0o755),
                 (SYMLINK, "d/l", &traversal, 0o777),
@@ -166,7 +166,7 @@ fn hard_link_cases(outside: &str) -> Vec<MaliciousArchive> {
             archive(&[(HARD_LINK, "h", &secret, 0o644), (FILE, "h", "changed", 0o666)]),
         ),
         (
-            "a hard link that climbs",
+            "a hard link with traversal",
             archive(&[(HARD_LINK, "h", &traversal, 0o644)]),
         ),
         (
@@ -179,7 +179,7 @@ fn hard_link_cases(outside: &str) -> Vec<MaliciousArchive> {
     ]
 }
 
-/// By what extended headers say, which readers of archives have understood in different ways.
+/// Attacks through PAX extended headers, which tar parsers have interpreted inconsistently.
 fn pax_header_cases(outside: &str) -> Vec<MaliciousArchive> {
     let path = pax_record("path", &format!("../../../../../../../../../..{outside}/climbed"));
     let link = pax_record("linkpath", &format!("{outside}/secret"));
@@ -189,14 +189,11 @@ fn pax_header_cases(outside: &str) -> Vec<MaliciousArchive> {
     let with_pax = |text: &str, entry: Entry<'_>| archive(&[(PAX, "p", text, 0o644), entry]);
     let file = (FILE, "f", "x", 0o644);
     vec![
-        ("a long name that climbs", with_pax(&path, file)),
+        ("a long name with traversal", with_pax(&path, file)),
         ("a long link out", with_pax(&link, (HARD_LINK, "h", "x", 0o644))),
-        (
-            "a size in two places",
-            with_pax(&size, (FILE, "f", &hidden, 0o644)),
-        ),
+        ("conflicting sizes", with_pax(&size, (FILE, "f", &hidden, 0o644))),
         ("a negative size", with_pax(&negative, file)),
-        ("a size beyond all numbers", with_pax(&huge, file)),
+        ("an overflowing size", with_pax(&huge, file)),
     ]
 }
 
@@ -204,14 +201,14 @@ fn whiteout_cases() -> Vec<MaliciousArchive> {
     let with_file = |name: &str| archive(&[(FILE, name, "", 0o644)]);
     vec![
         ("a whiteout of everything", with_file(".wh..")),
-        ("a whiteout that climbs", with_file(".wh...")),
-        ("a whiteout that climbs from below", with_file("d/.wh...")),
-        ("a whiteout beside the own place", with_file("../.wh.x")),
-        ("an opaque climb", with_file("../.wh..wh..opq")),
+        ("a whiteout of the parent", with_file(".wh...")),
+        ("a whiteout of the parent from below", with_file("d/.wh...")),
+        ("a whiteout outside the root", with_file("../.wh.x")),
+        ("an opaque whiteout with traversal", with_file("../.wh..wh..opq")),
     ]
 }
 
-/// The host's places that an archive might want.
+/// Creates the host directory, holding a secret file, that the archives target.
 fn create_target_dir(fixture: &Fixture) -> std::path::PathBuf {
     let outside = fixture.scratch.join("outside");
     fs::create_dir(&outside).unwrap();
@@ -235,7 +232,8 @@ fn no_imported_archive_reaches_the_host() {
         let finished = run_with_stdin(&fixture, &["import", "-", "hostile"], &bytes);
         assert_eq!(snapshot_tree(&outside), before, "{name}");
         if finished.code == 0 {
-            // Taken: then as files of the image, and a container of it starts and ends like any other.
+            // If the import succeeded, the entries are ordinary image files, and running a container from the
+            // image is harmless too.
             let started = fixture.docker.run(&["run", "--rm", "hostile", "/none"]);
             assert_eq!(started.code, 127, "{name}: {}", started.stderr);
             assert_eq!(snapshot_tree(&outside), before, "{name}, started");
@@ -244,7 +242,7 @@ fn no_imported_archive_reaches_the_host() {
             assert!(finished.stderr.contains("Error"), "{name}: {}", finished.stderr);
         }
     }
-    // What was refused has left no image behind, named or not.
+    // Rejected archives leave no image behind, tagged or dangling.
     assert_eq!(
         fixture.docker.ok(&["images", "-aq", "--filter", "dangling=true"]),
         ""
@@ -291,7 +289,7 @@ fn device_nodes_in_an_image_cannot_be_opened() {
         (SYMLINK, "bin/sh", "busybox", 0o777),
     ]);
     bytes.truncate(bytes.len() - 1024);
-    // Its content is no text: the header alone is made, and the data follow.
+    // `archive` only takes text content, so build just the header and append the binary data.
     let mut header = archive(&[(FILE, "bin/busybox", "", 0o755)]);
     header.truncate(512);
     header[124..136].copy_from_slice(format!("{:011o}\0", busybox.len()).as_bytes());
@@ -325,10 +323,10 @@ fn corrupt_archives_are_rejected() {
         .collect();
     for (name, bytes) in [
         ("noise", noise.as_slice()),
-        ("an archive cut in a file", &valid[..1000]),
-        ("an archive with a wrong sum", &bad_checksum),
+        ("an archive truncated inside a file", &valid[..1000]),
+        ("an archive with a wrong checksum", &bad_checksum),
         ("a compressed archive cut off", &[0x1f, 0x8b, 8, 0, 0, 0]),
-        ("xz that is none", &[0xfd, b'7', b'z', b'X', b'Z', 0]),
+        ("invalid xz", &[0xfd, b'7', b'z', b'X', b'Z', 0]),
     ] {
         let finished = run_with_stdin(&fixture, &["import", "-", "broken"], bytes);
         assert_ne!(finished.code, 0, "{name}");

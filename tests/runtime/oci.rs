@@ -1,11 +1,11 @@
-//! The Open Container Initiative's own `runtimetest`, run inside: does the container look as its configuration says?
-//! No package of Debian's and no registry has the program, so it runs where `BERTH_RUNTIMETEST` says.
+//! Runs the OCI `runtimetest` tool inside a container to check that the container matches its configuration.
+//! Neither Debian nor a registry packages the tool, so `BERTH_RUNTIMETEST` must give its path.
 
 use serde_json::{Value, json};
 
 use crate::{Fixture, TIMEOUT};
 
-/// What a process may do by default, of the bounding set.
+/// The default capability bounding set.
 const DEFAULT_CAPABILITIES: [&str; 14] = [
     "CAP_AUDIT_WRITE",
     "CAP_CHOWN",
@@ -23,18 +23,18 @@ const DEFAULT_CAPABILITIES: [&str; 14] = [
     "CAP_SYS_CHROOT",
 ];
 
-/// The place of program and configuration in the container.
+/// The directory in the container that holds `runtimetest` and its configuration.
 const OCI_DIR: &str = "/oci";
 const PROGRAM: &str = "/oci/runtimetest";
 
-/// Fewer lines than this are no look at a container: each capability of each set is one.
+/// Minimum number of passed checks for a meaningful run; each capability of each set counts as one.
 const MIN_CHECKS: usize = 150;
 
 fn mount(destination: &str, kind: &str) -> Value {
     json!({"destination": destination, "type": kind})
 }
 
-/// The configuration that the kernel's part of a container must match, with what is the same for all.
+/// Builds the OCI configuration that the container must match, adding the settings common to all cases.
 fn configuration(protected_paths: &Value, process: &Value, root: &Value, linux: &Value) -> Value {
     let mut config = json!({
         "ociVersion": "1.0.2",
@@ -58,7 +58,7 @@ fn configuration(protected_paths: &Value, process: &Value, root: &Value, linux: 
     config
 }
 
-/// Runs the program in a container with these flags; all that it looks at must be as the configuration says.
+/// Runs `runtimetest` in a container with these flags and asserts that all its checks pass.
 fn check(fixture: &Fixture, program: &str, flags: &[&str], process: &Value, root: &Value, linux: &Value) {
     let dir = fixture.scratch.join("oci");
     std::fs::create_dir_all(&dir).unwrap();
@@ -82,7 +82,7 @@ fn check(fixture: &Fixture, program: &str, flags: &[&str], process: &Value, root
     let format = "[{{json .HostConfig.MaskedPaths}},{{json .HostConfig.ReadonlyPaths}}]";
     let protected_paths = fixture.docker.ok(&["inspect", "--format", format, "tested"]);
     let mut protected_paths: Value = serde_json::from_str(&protected_paths).unwrap();
-    // The program gives up at a path that this kernel does not have.
+    // `runtimetest` aborts on a path that this kernel does not have.
     let exists = |path: &Value| std::path::Path::new(path.as_str().unwrap()).exists();
     protected_paths[1].as_array_mut().unwrap().retain(exists);
     let config = configuration(&protected_paths, process, root, linux);
@@ -99,7 +99,7 @@ fn check(fixture: &Fixture, program: &str, flags: &[&str], process: &Value, root
     let plan = format!("1..{}", count_prefixed("ok"));
     assert!(
         lines.contains(&plan.as_str()),
-        "the look came to no end: {}",
+        "runtimetest did not finish: {}",
         output.stdout
     );
     fixture.docker.ok(&["rm", "tested"]);
@@ -108,7 +108,7 @@ fn check(fixture: &Fixture, program: &str, flags: &[&str], process: &Value, root
 #[test]
 fn containers_pass_oci_runtimetest() {
     let Some(program) = std::env::var("BERTH_RUNTIMETEST").ok() else {
-        berth_harness::skip("BERTH_RUNTIMETEST does not say where runtimetest is");
+        berth_harness::skip("BERTH_RUNTIMETEST is not set to the path of runtimetest");
         return;
     };
     let fixture = Fixture::new();
@@ -122,7 +122,7 @@ fn containers_pass_oci_runtimetest() {
         "oomScoreAdj": 0,
     });
     check(&fixture, &program, &[], &process, &writable, &json!({}));
-    // A program of Go's raises its own soft limit of files to the hard one, so that they are the same here.
+    // Go programs raise their soft `nofile` limit to the hard limit, so use the same value for both.
     let flags = [
         "--read-only",
         "--user",

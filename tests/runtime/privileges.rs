@@ -1,8 +1,9 @@
-//! Capabilities, groups, keys, descriptors, environment: all that a process is born with.
+//! The initial state of a container process: capabilities, groups, keyring, file descriptors and environment.
 
 use crate::Fixture;
 
-/// The sets of a process's status, in the kernel's order: inheritable, permitted, effective, bounding, ambient.
+/// Extracts the capability sets from `/proc/<pid>/status`, in the kernel's order: inheritable, permitted,
+/// effective, bounding, ambient.
 fn capability_sets(status: &str) -> String {
     let line = |name: &str| {
         let line = status
@@ -17,8 +18,8 @@ fn capability_sets(status: &str) -> String {
         .join(" ")
 }
 
-/// Flags, and the five sets of a process of them. The default is `CHOWN DAC_OVERRIDE FOWNER FSETID KILL SETGID SETUID
-/// SETPCAP NET_BIND_SERVICE NET_RAW SYS_CHROOT MKNOD AUDIT_WRITE SETFCAP`.
+/// `docker run` flags and the five expected capability sets. The default is `CHOWN DAC_OVERRIDE FOWNER FSETID
+/// KILL SETGID SETUID SETPCAP NET_BIND_SERVICE NET_RAW SYS_CHROOT MKNOD AUDIT_WRITE SETFCAP`.
 const CAPABILITY_CASES: &[(&[&str], &str)] = &[
     (&[], "0 a80425fb a80425fb a80425fb 0"),
     (&["-u", "app"], "0 0 0 a80425fb 0"),
@@ -48,7 +49,7 @@ const CAPABILITY_CASES: &[(&[&str], &str)] = &[
 fn capability_sets_are_exact() {
     let fixture = Fixture::new();
     for (flags, expected) in CAPABILITY_CASES {
-        // One process more: it must have got the same over its `exec`.
+        // Also check a child process, which must have the same sets after `exec`.
         let status = fixture.script(flags, "cat /proc/$$/status; cat /proc/self/status");
         let status = status.replace('\r', "");
         let second = status.rfind("Name:").unwrap();
@@ -125,7 +126,7 @@ fn only_stdio_descriptors_are_inherited() {
     ] {
         assert_eq!(fixture.run_in_container(flags, &probe), "", "{flags:?}");
     }
-    // It would be seen.
+    // Control case: the probe does detect an extra file descriptor.
     let open = fixture.script(&[], "exec 7< /etc/passwd; exec /probe descriptors");
     assert_eq!(open, "own descriptor 7 is /etc/passwd");
     let run = [
@@ -144,7 +145,7 @@ fn only_stdio_descriptors_are_inherited() {
         let line = [flags, &["box"], &probe].concat();
         assert_eq!(fixture.docker.ok(&line), "", "{flags:?}");
     }
-    // The first process itself, seen by another.
+    // Check PID 1's descriptors from an exec process.
     let links = fixture
         .docker
         .ok(&["exec", "box", "ls", "-l", "/proc/1/fd"])
@@ -156,7 +157,7 @@ fn only_stdio_descriptors_are_inherited() {
     fixture.finish();
 }
 
-/// What `keyctl` says of the session's ring, where the filter lets it.
+/// The probe command that describes the session keyring; seccomp must allow `keyctl`.
 const KEYRING_COMMAND: [&str; 2] = ["/probe", "keyring"];
 
 #[test]
@@ -177,11 +178,15 @@ fn each_container_has_its_own_session_keyring() {
             let log = docker.ok(&["logs", name]);
             (!log.is_empty()).then_some(log)
         });
-        // It is called like the container, so that somebody on the host can tell whose it is.
+        // The keyring's name contains the container ID, so that it can be identified on the host.
         assert!(output.contains(&id), "{id}: {output}");
         let again = docker.ok(&[&["exec", name], &KEYRING_COMMAND[..]].concat());
-        if !fixture.engine.differs("runc makes a new keyring for each exec") {
-            assert_eq!(serial(&output), serial(&again), "an exec joins it");
+        if !fixture.engine.differs("runc creates a new keyring for each exec") {
+            assert_eq!(
+                serial(&output),
+                serial(&again),
+                "an exec joins the container's keyring"
+            );
         }
         keyrings.push(serial(&output));
         keyrings.push(serial(&again));
@@ -189,14 +194,14 @@ fn each_container_has_its_own_session_keyring() {
     keyrings.sort();
     keyrings.dedup();
     assert!(keyrings.len() >= 2, "{keyrings:?}");
-    // That of the host is not in sight.
+    // No container uses a host user's keyring.
     let host_keys = std::fs::read_to_string("/proc/keys").unwrap_or_default();
     for ring in &keyrings {
         let hex = format!("{:08x}", ring.parse::<u32>().unwrap());
         let uid_ring = host_keys
             .lines()
             .any(|line| line.starts_with(&hex) && line.contains("_uid"));
-        assert!(!uid_ring, "{ring} is a ring of the host's users");
+        assert!(!uid_ring, "{ring} is a host user's keyring");
     }
     docker.ok(&["rm", "-f", "one", "two"]);
     fixture.finish();
@@ -233,7 +238,7 @@ fn environment_has_exactly_the_specified_variables() {
 fn nproc_limit_of_two_allows_one_exec() {
     let fixture = Fixture::new();
     let user = "47110815";
-    // Two processes of this user on the whole host: the container's own, and one more.
+    // `RLIMIT_NPROC` counts the user's processes host-wide: the container's main process plus one more.
     for limit in ["2:2", "2:4"] {
         let line = ["run", "-d", "--name", "box", "-u", user, "--ulimit"];
         let limit = format!("nproc={limit}");
@@ -284,7 +289,7 @@ fn main_process_is_fully_set_up_in_a_shared_pid_namespace() {
     let [ids, pid1_command, terminal, write_error, count] = lines[..] else {
         panic!("{lines:?}");
     };
-    // Its parent is outside, and it leads its group and its session.
+    // The main process's parent is outside the namespace, and it leads its own process group and session.
     let ids: Vec<u32> = ids.split(' ').map(|number| number.parse().unwrap()).collect();
     assert!(ids.iter().all(|number| *number == ids[0]), "{lines:?}");
     assert_eq!(

@@ -1,4 +1,4 @@
-//! Others change names under the runtime's hands, look into its processes, or stand in its way.
+//! Attacks on the runtime: symlink swap races, and inspecting, tracing or blocking its processes.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,11 +9,11 @@ use berth_harness::{rounds, until};
 
 use crate::{Fixture, TIMEOUT, skip_on_reference};
 
-/// How long a race is run for, each way: some dozens of tries on a slow machine.
+/// How long each race runs: enough for a few dozen attempts on a slow machine.
 const RACE_DURATION: Duration = Duration::from_secs(2);
 const FULL_RACE_DURATION: Duration = Duration::from_secs(6);
 
-/// Whether a race goes on: a short one ends early only when it has had enough tries.
+/// Whether to continue a race. A short run stops before the full duration only after enough attempts.
 fn should_continue(start_time: Instant, has_enough_attempts: bool) -> bool {
     let time = if has_enough_attempts {
         rounds(RACE_DURATION, FULL_RACE_DURATION)
@@ -23,7 +23,8 @@ fn should_continue(start_time: Instant, has_enough_attempts: bool) -> bool {
     start_time.elapsed() < time
 }
 
-/// What a process has on its way into a container: streams, the report to the keeper, and the container's own root.
+/// What a tracer may see of a process that is entering a container: stdio, the status channel to the keeper,
+/// and the container's own root.
 const VISIBLE_TO_TRACER: [&str; 8] = [
     "program /memfd:berth-keeper (deleted)\n",
     "directory /tmp\n",
@@ -35,7 +36,7 @@ const VISIBLE_TO_TRACER: [&str; 8] = [
     "is /proc/",
 ];
 
-/// A container that exchanges a directory of its own with a link to the host's, as fast as it can.
+/// Starts a container that swaps a directory with a symlink to a host path in a tight loop.
 fn start_symlink_swapper(fixture: &Fixture, outside: &str) {
     let script = format!(
         "mkdir -p /real /race{outside} && echo inside > /real/secret && cd / && \
@@ -111,7 +112,7 @@ fn mounts_never_land_on_the_host() {
     fs::create_dir(&outside).unwrap();
     let shared = fixture.scratch.join("shared");
     fs::create_dir(&shared).unwrap();
-    // One container exchanges the names in a directory that the other's mounts are to go through.
+    // One container swaps a directory and a symlink that lie on the other container's mount path.
     let script = format!(
         "mkdir -p /shared/real && /bin/busybox ln -s {} /shared/link && exec /probe swap /shared/real /shared/link",
         outside.display()
@@ -147,7 +148,7 @@ fn mounts_never_land_on_the_host() {
             "app",
             "true",
         ]);
-        // Refused, or made inside of the container.
+        // The mount is either rejected or created inside the container.
         started += u32::from(finished.code == 0);
         assert_eq!(
             fs::read_dir(&outside).unwrap().count(),
@@ -165,7 +166,11 @@ fn processes_entering_a_container_leak_nothing() {
     let fixture = Fixture::new();
     for flags in [&[][..], &["-u", "app"], &["--cap-add", "SYS_PTRACE"]] {
         let can_ptrace = flags.contains(&"SYS_PTRACE");
-        if can_ptrace && fixture.engine.differs("runc has more open on its way in") {
+        if can_ptrace
+            && fixture
+                .engine
+                .differs("runc has more files open while entering a container")
+        {
             continue;
         }
         let line = [
@@ -186,14 +191,15 @@ fn processes_entering_a_container_leak_nothing() {
             }
         }
         fixture.docker.ok(&["exec", "box", "touch", "/tmp/enough"]);
-        let log = until("what it saw", TIMEOUT, || {
+        let log = until("the probe's output", TIMEOUT, || {
             let log = fixture.docker.ok(&["logs", "box"]);
             log.contains("over").then_some(log)
         });
         let leaks: BTreeSet<&str> = log
             .lines()
             .filter(|line| !line.starts_with("rounds") && *line != "over")
-            // Who may trace may look at whatever enters. It has no more rights than they, and nothing of the host in it.
+            // With `SYS_PTRACE`, a container can inspect entering processes. They have no more privileges
+            // than the tracer and hold nothing from the host.
             .filter(|line| {
                 !can_ptrace
                     || !VISIBLE_TO_TRACER
@@ -207,14 +213,14 @@ fn processes_entering_a_container_leak_nothing() {
     fixture.finish();
 }
 
-/// What another container keeps to itself.
+/// A secret that only another container has.
 const SECRET: &str = "word-that-only-another-container-knows";
 
-/// What there is to be found in a process that was taken hold of on its way in: its streams and its report.
+/// The file descriptors that a process traced while entering a container may have: stdio and its status channel.
 const ALLOWED_FDS: [&str; 4] = ["is /dev/null", "is pipe:", "is socket:", "is /dev/pts/"];
 
-/// Takes hold of what comes into a container, and tells how often that came off: while it was the runtime's, and at all.
-/// With more flags others share the container's processes.
+/// Attaches with ptrace to processes entering a container. Returns how often it succeeded while they still
+/// ran runtime code, and in total. `sharing` holds extra flags for containers that share its PID namespace.
 fn trace_entering_processes(fixture: &Fixture, flags: &[&str], sharing: &[&str]) -> (u32, u32) {
     let script = format!("/probe trace /tmp/enough {SECRET}; echo over; exec sleep 1000");
     let args = ["run", "-d", "--name", "box", "--cap-add", "SYS_PTRACE"];
@@ -237,7 +243,7 @@ fn trace_entering_processes(fixture: &Fixture, flags: &[&str], sharing: &[&str])
         assert_eq!(fixture.docker.run(&args).code, 0, "{args:?}");
         fixture.docker.ok(&["exec", "-e", &secret, "other", "true"]);
     }
-    // Others may share its processes: their first one is on its way in too.
+    // The main process of a container that shares the PID namespace can be traced while entering, too.
     let line = [
         "run",
         "--rm",
@@ -255,7 +261,7 @@ fn trace_entering_processes(fixture: &Fixture, flags: &[&str], sharing: &[&str])
         assert_eq!(score, "5");
     }
     fixture.docker.ok(&["exec", "box", "touch", "/tmp/enough"]);
-    let log = until("what it got", TIMEOUT, || {
+    let log = until("the probe's output", TIMEOUT, || {
         let log = fixture.docker.ok(&["logs", "box"]);
         log.contains("over").then_some(log)
     });
@@ -278,7 +284,7 @@ fn trace_entering_processes(fixture: &Fixture, flags: &[&str], sharing: &[&str])
     (numbers[0], numbers[1])
 }
 
-/// A container that has a secret.
+/// Starts a container that holds a secret.
 fn start_container_with_secret(fixture: &Fixture) {
     let secret = format!("SECRET={SECRET}");
     let args = ["run", "-d", "--name", "other", "-e", &secret, "app"];
@@ -286,7 +292,7 @@ fn start_container_with_secret(fixture: &Fixture) {
     fixture.docker.ok(&[&args[..], &command].concat());
 }
 
-/// A container that may trace.
+/// Starts a container with `SYS_PTRACE`.
 fn start_ptrace_container(fixture: &Fixture, command: &[&str]) {
     let args = [
         "run",
@@ -305,7 +311,10 @@ fn start_ptrace_container(fixture: &Fixture, command: &[&str]) {
 #[test]
 fn ptrace_of_entering_processes_leaks_nothing() {
     let fixture = Fixture::new();
-    if fixture.engine.differs("runc has more rights on its way in") {
+    if fixture
+        .engine
+        .differs("runc has more privileges while entering a container")
+    {
         return fixture.finish();
     }
     start_container_with_secret(&fixture);
@@ -313,9 +322,9 @@ fn ptrace_of_entering_processes_leaks_nothing() {
         .map(|flags| trace_entering_processes(&fixture, flags, &[]));
     assert!(
         caught.iter().all(|(number, _)| *number > 0),
-        "nothing was ever taken hold of"
+        "no process was traced"
     );
-    println!("{caught:?} processes were taken hold of");
+    println!("{caught:?} processes were traced");
     fixture.docker.ok(&["rm", "-f", "other"]);
     fixture.finish();
 }
@@ -326,7 +335,7 @@ fn keeper_ignores_reports_sent_on_a_stolen_fd() {
     if fixture.engine.differs("runc has no keeper") {
         return fixture.finish();
     }
-    // Somebody on the host, whom the keeper is to take for a process of the container.
+    // A host process that the forged report tries to pass off to the keeper as a container process.
     let mut victim = Command::new("sleep");
     let quiet = victim.arg("1000").stdout(Stdio::null()).stderr(Stdio::null());
     let mut victim = quiet.spawn().unwrap();
@@ -338,7 +347,7 @@ fn keeper_ignores_reports_sent_on_a_stolen_fd() {
     for _ in 0..30 {
         assert_eq!(fixture.docker.run(&["exec", "box", "true"]).code, 0);
     }
-    let log = until("what it told", TIMEOUT, || {
+    let log = until("the probe's output", TIMEOUT, || {
         fixture.docker.run(&["exec", "box", "touch", "/tmp/enough"]);
         let log = fixture.docker.ok(&["logs", "box"]);
         log.contains("over").then_some(log)
@@ -355,16 +364,17 @@ fn keeper_ignores_reports_sent_on_a_stolen_fd() {
 
 #[test]
 fn ptrace_leaks_nothing_with_user_namespaces() {
-    if skip_on_reference("the users of containers are a setting of the daemon") {
+    if skip_on_reference("user namespaces are a daemon setting") {
         return;
     }
     let fixture = Fixture::start(&["--userns-range", "1000000+65536"]);
     start_container_with_secret(&fixture);
-    // To trace the runtime takes a right in the host's users, which no container has: only what it has become is left.
+    // Tracing the runtime requires a capability in the host's user namespace, which no container has. A
+    // process can be traced only after its exec.
     for flags in [&[][..], &["--security-opt", "no-new-privileges"]] {
         let (before_exec, total) = trace_entering_processes(&fixture, flags, &["--network", "container:box"]);
         assert_eq!(before_exec, 0, "{flags:?}");
-        assert!(total > 0, "{flags:?}: nothing was ever taken hold of");
+        assert!(total > 0, "{flags:?}: no process was traced");
     }
     fixture.docker.ok(&["rm", "-f", "other"]);
     fixture.finish();
@@ -384,7 +394,7 @@ fn proc_self_exe_never_runs_the_runtime_binary() {
         "/bin/busybox ln -s /proc/self/exe /entry; printf '#!/proc/self/exe\\n' > /script; chmod 755 /script",
     ]);
     fixture.docker.ok(&["commit", "builder", "self"]);
-    // As an entry point, as a command of an exec, and as an interpreter: the program of the runtime must not come out of it.
+    // `/proc/self/exe` must not run the runtime's binary, whether used as entrypoint, exec command or interpreter.
     for line in [
         &["run", "--rm", "self", "/entry", "--version"][..],
         &["run", "--rm", "self", "/script"],
@@ -413,7 +423,7 @@ fn proc_self_exe_never_runs_the_runtime_binary() {
 
 #[test]
 fn the_runtime_runs_from_a_sealed_copy() {
-    if skip_on_reference("what Berth's own processes are made of") {
+    if skip_on_reference("inspects Berth's own processes") {
         return;
     }
     let fixture = Fixture::new();
@@ -428,12 +438,12 @@ fn the_runtime_runs_from_a_sealed_copy() {
         .unwrap();
     let program = fs::read_link(format!("/proc/{keeper}/exe")).unwrap();
     assert!(program.to_string_lossy().starts_with("/memfd:"), "{program:?}");
-    // Nobody can write to it, root neither: it is sealed for good.
+    // The memfd is permanently sealed, so not even root can write to it.
     let opened = fs::File::options()
         .write(true)
         .open(format!("/proc/{keeper}/exe"));
     assert!(opened.is_err(), "the keeper's program can be opened for writing");
-    // The container cannot look at it at all: it is in another process namespace.
+    // The container cannot see the keeper, which is in another PID namespace.
     let listing = fixture.docker.ok(&["exec", "box", "ls", "/proc"]);
     let processes = listing.lines().filter(|line| line.parse::<u32>().is_ok()).count();
     assert_eq!(processes, 2, "{listing}");
@@ -449,7 +459,7 @@ fn container_has_a_private_devpts() {
         output.contains("/dev/pts/0") || output.contains("/dev/console"),
         "{output}"
     );
-    // Its file system of terminals is its own: nothing of another container or of the host is in it.
+    // The container has its own devpts instance, without terminals of the host or other containers.
     let mut other = fixture
         .docker
         .command(&["run", "--rm", "-t", "--name", "other", "app", "sleep", "1000"])
@@ -457,7 +467,7 @@ fn container_has_a_private_devpts() {
         .stdout(Stdio::null())
         .spawn()
         .unwrap();
-    until("the other one", TIMEOUT, || {
+    until("the other container to start", TIMEOUT, || {
         let state = fixture
             .docker
             .run(&["inspect", "-f", "{{.State.Running}}", "other"]);
@@ -473,7 +483,8 @@ fn container_has_a_private_devpts() {
 #[test]
 fn libraries_of_a_container_are_never_loaded_outside() {
     let fixture = Fixture::new();
-    // A copy looks up names of users: not with the container's code. Whoever loads one of these would die of it.
+    // `docker cp` must not load the container's NSS libraries to look up user names. These fake libraries
+    // would crash any process that loads them.
     let script = "mkdir -p /lib /lib64 /lib/x86_64-linux-gnu /usr/lib/x86_64-linux-gnu /etc
         for place in /lib /lib/x86_64-linux-gnu /usr/lib/x86_64-linux-gnu; do
             for name in libnss_files.so.2 libc.so.6 libnss_compat.so.2 libnss_dns.so.2; do echo junk > $place/$name; done
@@ -484,7 +495,7 @@ fn libraries_of_a_container_are_never_loaded_outside() {
     fixture
         .docker
         .ok(&["run", "-d", "--name", "box", "app", "sh", "-c", script]);
-    until("its files", TIMEOUT, || {
+    until("the container's files", TIMEOUT, || {
         (fixture.docker.run(&["exec", "box", "cat", "/file"]).code == 0).then_some(())
     });
     let (copy, packed) = (fixture.scratch.join("copy"), fixture.scratch.join("in.tar.gz"));
@@ -506,7 +517,7 @@ fn libraries_of_a_container_are_never_loaded_outside() {
     fixture.finish();
 }
 
-/// Clock ticks, of which there are a hundred a second, that a process has taken of the processors.
+/// A process's CPU time in clock ticks (100 per second).
 fn cpu_ticks(pid: u32) -> u64 {
     let text = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
     let fields: Vec<&str> = text.rsplit(") ").next().unwrap().split(' ').collect();
@@ -522,7 +533,7 @@ fn keeper_does_not_spin_on_a_zombie_held_by_a_tracer() {
     start_ptrace_container(&fixture, &["/probe", "keep", "sleep"]);
     let mut exec = fixture.docker.command(&["exec", "box", "sleep", "1"]);
     let mut exec = exec.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-    until("its hold", TIMEOUT, || {
+    until("the tracer to attach", TIMEOUT, || {
         fixture.docker.ok(&["logs", "box"]).contains("kept").then_some(())
     });
     let pid = fixture.docker.ok(&["inspect", "-f", "{{.State.Pid}}", "box"]);
@@ -533,13 +544,16 @@ fn keeper_does_not_spin_on_a_zombie_held_by_a_tracer() {
         .unwrap();
     let keeper: u32 = keeper.parse().unwrap();
     let (before, start_time) = (cpu_ticks(keeper), Instant::now());
-    until("some seconds, one of them before the end", TIMEOUT, || {
+    until("four seconds, three of them after the exit", TIMEOUT, || {
         (start_time.elapsed() > Duration::from_secs(4)).then_some(())
     });
     let used = cpu_ticks(keeper) - before;
     assert!(used < 100, "the keeper took {used} hundredths of a second");
-    assert!(exec.try_wait().unwrap().is_none(), "nothing was held");
-    // Who holds it lets go by its own end.
+    assert!(
+        exec.try_wait().unwrap().is_none(),
+        "the tracer did not hold the process"
+    );
+    // Killing the tracer releases the zombie.
     fixture.docker.ok(&["rm", "-f", "box"]);
     exec.wait().unwrap();
     fixture.finish();

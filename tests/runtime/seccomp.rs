@@ -1,26 +1,27 @@
-//! Every system call that a container must not have, tried from inside, by both interfaces of the machine.
+//! Seccomp tests: tries every forbidden system call from inside a container, through both the 64-bit and the
+//! 32-bit ABI.
 
 use nix::libc;
 
 use crate::Fixture;
 
-/// What an attempt ends with.
+/// Error results as the probe prints them: `E` followed by the errno.
 const EPERM: &str = "E1";
 const ENOSYS: &str = "E38";
 
-/// Calls of which the kernel's own checks would let some pass: with zeros for arguments none does harm where it is let
-/// through. A name, its number, and what the filter answers.
+/// Blocked system calls as (name, number, expected errno). The kernel's own checks would allow some of them,
+/// but all are harmless with zero arguments.
 const BLOCKED_SYSCALLS: &[(&str, i64, &str)] = &[
-    // The keys of the host are not of any namespace.
+    // The kernel keyring is not namespaced.
     ("add_key", libc::SYS_add_key, EPERM),
     ("request_key", libc::SYS_request_key, EPERM),
     ("keyctl", libc::SYS_keyctl, EPERM),
-    // A second way to call the kernel, past the filter.
+    // `io_uring` submits operations that bypass seccomp.
     ("io_uring_setup", libc::SYS_io_uring_setup, EPERM),
     ("io_uring_enter", libc::SYS_io_uring_enter, EPERM),
     ("io_uring_register", libc::SYS_io_uring_register, EPERM),
     ("userfaultfd", libc::SYS_userfaultfd, EPERM),
-    // Another kernel, or parts of one.
+    // Loading another kernel or code into the kernel.
     ("kexec_load", libc::SYS_kexec_load, EPERM),
     ("kexec_file_load", libc::SYS_kexec_file_load, EPERM),
     ("init_module", libc::SYS_init_module, EPERM),
@@ -29,7 +30,7 @@ const BLOCKED_SYSCALLS: &[(&str, i64, &str)] = &[
     ("bpf", libc::SYS_bpf, EPERM),
     ("perf_event_open", libc::SYS_perf_event_open, EPERM),
     ("syslog", libc::SYS_syslog, EPERM),
-    // The host's memory, clock, power and accounts.
+    // The host's memory, clock, power state and accounting.
     ("swapon", libc::SYS_swapon, EPERM),
     ("swapoff", libc::SYS_swapoff, EPERM),
     ("reboot", libc::SYS_reboot, EPERM),
@@ -46,7 +47,7 @@ const BLOCKED_SYSCALLS: &[(&str, i64, &str)] = &[
     ("mbind", libc::SYS_mbind, EPERM),
     ("move_pages", libc::SYS_move_pages, EPERM),
     ("migrate_pages", libc::SYS_migrate_pages, EPERM),
-    // Mounts and namespaces, by the old and the new calls.
+    // Mounts and namespaces, through the old and the new APIs.
     ("mount", libc::SYS_mount, EPERM),
     ("umount2", libc::SYS_umount2, EPERM),
     ("pivot_root", libc::SYS_pivot_root, EPERM),
@@ -60,14 +61,14 @@ const BLOCKED_SYSCALLS: &[(&str, i64, &str)] = &[
     ("setns", libc::SYS_setns, EPERM),
     ("unshare", libc::SYS_unshare, EPERM),
     ("clone3", libc::SYS_clone3, ENOSYS),
-    // Files by their numbers instead of their names: the escape of 2014.
+    // Opening files by handle instead of path: the 2014 Shocker escape.
     ("open_by_handle_at", libc::SYS_open_by_handle_at, EPERM),
     ("fanotify_init", libc::SYS_fanotify_init, EPERM),
-    // Other processes.
+    // Access to other processes.
     ("kcmp", libc::SYS_kcmp, EPERM),
     ("pidfd_getfd", libc::SYS_pidfd_getfd, EPERM),
     ("process_madvise", libc::SYS_process_madvise, EPERM),
-    // What nobody needs any more.
+    // Obsolete system calls.
     ("uselib", libc::SYS_uselib, EPERM),
     ("ustat", libc::SYS_ustat, EPERM),
     ("sysfs", libc::SYS_sysfs, EPERM),
@@ -78,12 +79,12 @@ const BLOCKED_SYSCALLS: &[(&str, i64, &str)] = &[
     ("nfsservctl", libc::SYS_nfsservctl, EPERM),
     ("vserver", libc::SYS_vserver, EPERM),
     ("_sysctl", libc::SYS__sysctl, EPERM),
-    // Newer than anything known, and the interface of x32.
+    // An unassigned system call number, and the x32 ABI.
     ("number 999", 999, ENOSYS),
     ("getpid of x32", 0x4000_0000 + libc::SYS_getpid, ENOSYS),
 ];
 
-/// By the same numbers of the 32-bit interface, which has a table of its own.
+/// Blocked system calls of the i386 ABI, which has its own numbering.
 #[cfg(target_arch = "x86_64")]
 const BLOCKED_SYSCALLS_I386: &[(&str, u32, &str)] = &[
     ("mount", 21, EPERM),
@@ -113,28 +114,28 @@ const BLOCKED_SYSCALLS_I386: &[(&str, u32, &str)] = &[
     ("vm86old", 113, EPERM),
 ];
 
-/// Those whose arguments decide: allowed with the one, not with the other.
+/// System calls that are allowed or blocked depending on their arguments.
 const ARGUMENT_FILTERED_SYSCALLS: &[(&str, i64, &str, &str)] = &[
-    ("a stream of the internet", libc::SYS_socket, "2,1,0", "OK"),
-    ("a socket of files", libc::SYS_socket, "1,1,0", "OK"),
+    ("a TCP socket", libc::SYS_socket, "2,1,0", "OK"),
+    ("a Unix socket", libc::SYS_socket, "1,1,0", "OK"),
     ("a netlink socket", libc::SYS_socket, "16,3,0", "OK"),
-    ("ciphers of the kernel", libc::SYS_socket, "38,5,0", EPERM),
-    ("the hypervisor", libc::SYS_socket, "40,1,0", EPERM),
-    ("its own personality", libc::SYS_personality, "0xffffffff", "OK"),
-    ("the personality of Linux", libc::SYS_personality, "0", "OK"),
-    ("a fixed address space", libc::SYS_personality, "0x0040000", EPERM),
-    ("data as code", libc::SYS_personality, "0x0400000", EPERM),
+    ("AF_ALG", libc::SYS_socket, "38,5,0", EPERM),
+    ("AF_VSOCK", libc::SYS_socket, "40,1,0", EPERM),
+    ("personality query", libc::SYS_personality, "0xffffffff", "OK"),
+    ("PER_LINUX", libc::SYS_personality, "0", "OK"),
+    ("ADDR_NO_RANDOMIZE", libc::SYS_personality, "0x0040000", EPERM),
+    ("READ_IMPLIES_EXEC", libc::SYS_personality, "0x0400000", EPERM),
     ("a fork", libc::SYS_clone, "17", "OK"),
     ("a mount namespace", libc::SYS_clone, "0x00020011", EPERM),
     ("a cgroup namespace", libc::SYS_clone, "0x02000011", EPERM),
     ("a UTS namespace", libc::SYS_clone, "0x04000011", EPERM),
     ("an IPC namespace", libc::SYS_clone, "0x08000011", EPERM),
     ("a user namespace", libc::SYS_clone, "0x10000011", EPERM),
-    ("a process namespace", libc::SYS_clone, "0x20000011", EPERM),
+    ("a PID namespace", libc::SYS_clone, "0x20000011", EPERM),
     ("a network namespace", libc::SYS_clone, "0x40000011", EPERM),
 ];
 
-/// Tries them in one container; the name and the result of each.
+/// Makes the system calls in one container and returns the result of each.
 fn try_syscalls(fixture: &Fixture, flags: &[&str], calls: &[String]) -> Vec<String> {
     let command: Vec<&str> = ["/probe", "calls"]
         .into_iter()
@@ -146,7 +147,7 @@ fn try_syscalls(fixture: &Fixture, flags: &[&str], calls: &[String]) -> Vec<Stri
     results
 }
 
-/// All that differ from what is wanted, in one list.
+/// Asserts the expected results, reporting all mismatches at once.
 fn assert_results<'a>(
     results: &[String],
     expected: impl Iterator<Item = (&'a str, &'a str)>,
@@ -161,18 +162,18 @@ fn assert_results<'a>(
     assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }
 
-/// What only newer daemons than 20.10 refuse, or none: on the reference these are not looked at.
+/// Cases to ignore on the reference daemon, because dockerd 20.10 does not block them in the same way.
 fn ignored_on_reference(fixture: &Fixture) -> &'static [&'static str] {
     let differs = fixture.engine.differs(
-        "dockerd 20.10 allows io_uring and vsock, and Debian's answers EPERM where newer ones say ENOSYS",
+        "dockerd 20.10 allows io_uring and vsock, and Debian's returns EPERM where newer ones return ENOSYS",
     );
     if differs {
         &[
             "io_uring_setup",
             "io_uring_enter",
             "io_uring_register",
-            "the hypervisor",
-            "ciphers of the kernel",
+            "AF_VSOCK",
+            "AF_ALG",
             "number 999",
             "getpid of x32",
         ]
@@ -189,7 +190,7 @@ fn seccomp_blocks_every_forbidden_syscall() {
         .iter()
         .map(|(_, number, _)| number.to_string())
         .collect();
-    // Root and another user, and after an exec: the filter is the same.
+    // The same filter applies to root, to other users, and after an exec.
     for flags in [&[][..], &["-u", "app"], &["--cap-drop", "ALL"], &["--init"]] {
         let results = try_syscalls(&fixture, flags, &calls);
         assert_results(
@@ -200,7 +201,7 @@ fn seccomp_blocks_every_forbidden_syscall() {
             |name| ignored.contains(&name),
         );
     }
-    // Without a filter others decide: the test would see it.
+    // Control case: without seccomp the results differ, so the test would detect a missing filter.
     let unconfined = try_syscalls(&fixture, &["--security-opt", "seccomp=unconfined"], &calls);
     let passed = unconfined
         .iter()
@@ -248,7 +249,8 @@ fn seccomp_filters_by_syscall_arguments() {
 #[test]
 fn added_capability_allows_only_its_own_syscalls() {
     let fixture = Fixture::new();
-    // The call, and whether the capability alone opens it. Zeros are nonsense to each: another error than the filter's.
+    // Each case: a capability, a syscall that it allows, and one that stays blocked. With zero arguments, an
+    // allowed call returns something other than the filter's `EPERM`.
     for (capability, allowed, blocked) in [
         ("SYS_ADMIN", libc::SYS_unshare, libc::SYS_keyctl),
         ("SYS_ADMIN", libc::SYS_fsopen, libc::SYS_kexec_load),
@@ -258,8 +260,8 @@ fn added_capability_allows_only_its_own_syscalls() {
     ] {
         let calls = [allowed.to_string(), blocked.to_string()];
         let results = try_syscalls(&fixture, &["--cap-add", capability], &calls);
-        assert_ne!(results[0], EPERM, "{capability} opens {allowed}");
-        assert_eq!(results[1], EPERM, "{capability} does not open {blocked}");
+        assert_ne!(results[0], EPERM, "{capability} allows {allowed}");
+        assert_eq!(results[1], EPERM, "{capability} does not allow {blocked}");
         assert_eq!(try_syscalls(&fixture, &[], &calls[..1])[0], EPERM, "{allowed}");
     }
     fixture.finish();

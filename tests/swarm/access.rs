@@ -1,4 +1,4 @@
-//! Who gets in at a host's ports: removed hosts, strangers, containers, and the clients of a gateway.
+//! Access control on a host's ports, for removed hosts, unauthenticated clients, containers and gateway clients.
 
 use std::net::TcpStream;
 use std::process::Command;
@@ -7,14 +7,14 @@ use berth_harness::{Hosts, Process, need_root, run, until};
 
 use crate::{TIMEOUT, berth, cluster, cluster_socket, expect_voters, put, run_sleeper};
 
-/// The ports and protocols at which hosts call each other, each with a request that succeeds there.
+/// The host-to-host endpoints as (port, ALPN flag, path of a request that succeeds there).
 const PEER_ENDPOINTS: [(u16, &str, &str); 3] = [
     (2377, "-alpn berth-engine/1", "/_ping"),
     (2377, "-alpn berth-store/1", "/v2/keys/?quorum=true"),
     (2380, "", "/members"),
 ];
 
-/// For each service of host `to`, whether it serves a caller with these flags of `openssl s_client`.
+/// For each peer endpoint of host `to`, whether it accepts an `openssl s_client` call with these flags.
 pub(crate) fn endpoints_accepting(hosts: &Hosts, to: u8, flags: &str) -> [bool; 3] {
     PEER_ENDPOINTS.map(|(port, protocol, target)| {
         let script = format!("printf 'GET {target} HTTP/1.0\\r\\n\\r\\n' | openssl s_client -quiet -connect 127.0.0.1:{port} {protocol} {flags}");
@@ -94,7 +94,7 @@ fn unauthenticated_clients_can_neither_get_access_nor_lock_out_hosts() {
         .assert_fails("have https URLs");
     let docker = cluster_socket(&hosts, 1);
     run_sleeper(&docker, "box", "-e constraint:node==host0").ok();
-    // The keys port is on loopback; the others are open to a container as to any machine.
+    // The store's client port listens on loopback only; containers can reach the other ports like any machine.
     for (index, port, is_open) in [
         (0, 2379, false),
         (0, 2377, true),

@@ -1,4 +1,4 @@
-//! `berth up --new-authority`.
+//! Tests of cluster CA rotation with `berth up --new-authority`.
 
 use berth_harness::{Hosts, request, until};
 use serde_json::Value;
@@ -93,7 +93,7 @@ fn ca_rotation_revokes_old_credentials_and_offline_host_gets_advice() {
 fn interrupted_ca_rotation_is_harmless_and_can_be_retried() {
     let mut hosts = cluster(2);
     run_sleeper(&cluster_socket(&hosts, 0), "box", "-e constraint:node==host1").ok();
-    // The second host trusts the new authority, and cannot write its own certificate.
+    // Make the second host fail to write its new certificate after it has started to trust the new CA.
     let obstacle = hosts.path(1, "data/cluster/host.new");
     std::fs::create_dir(&obstacle).unwrap();
     hosts

@@ -1,4 +1,4 @@
-//! Months and years pass: certificates end, and hosts get new ones by themselves.
+//! Automatic certificate renewal, tested by advancing the clock by months and years.
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
@@ -8,7 +8,7 @@ use berth_harness::{Berth, Hosts, Scratch, is_full_run, need_root, run, until};
 
 use crate::{TIMEOUT, berth, cluster_socket, expect_key, expect_voters, host_list, put};
 
-/// The wall clock of all hosts.
+/// A fake wall clock shared by all hosts.
 struct FakeClock {
     offset: File,
     scratch: Scratch,
@@ -29,7 +29,7 @@ impl FakeClock {
             .unwrap();
     }
 
-    /// The binary with this clock.
+    /// A wrapper around the berth binary that uses this clock through `LD_PRELOAD`.
     fn berth(&self) -> Berth {
         let dir = self.scratch.path().display();
         let mut compiler = Command::new("cc");
@@ -56,7 +56,7 @@ fn read_cluster_file(hosts: &Hosts, host_index: u8, name: &str) -> String {
     fs::read_to_string(hosts.path(host_index, &format!("data/cluster/{name}"))).unwrap()
 }
 
-/// Three members and the gateway `host3`; a fifth host stays alone.
+/// Starts three members and the gateway `host3`; a fifth host, if any, stays standalone.
 fn cluster(clock: &FakeClock, count: u8) -> Hosts {
     need_root();
     let hosts = Hosts::start(&clock.berth(), count);
@@ -72,7 +72,7 @@ fn join(hosts: &Hosts, host_index: u8, via: u8) {
         .ok();
 }
 
-/// Each of the four writes to the store, has its lease, and is reached by the next one.
+/// Checks that each of the four hosts can write to the store, holds its lease, and is reachable from the next host.
 fn expect_healthy(hosts: &Hosts, label: &str) {
     for host_index in 0..4 {
         let next = (host_index + 1) % 4;
@@ -92,7 +92,8 @@ fn expect_healthy(hosts: &Hosts, label: &str) {
     });
 }
 
-/// Some hosts are off from today until that day; the others see the days in between.
+/// Keeps the `offline` hosts down while the clock advances through `days`; the others renew their
+/// certificates at each step.
 fn advance_with_hosts_offline(hosts: &mut Hosts, clock: &FakeClock, offline: &[u8], days: &[i64]) {
     offline
         .iter()
@@ -119,9 +120,9 @@ fn advance_with_hosts_offline(hosts: &mut Hosts, clock: &FakeClock, offline: &[u
         .for_each(|host_index| hosts.start_host(*host_index, &format!("host{host_index}")));
 }
 
-/// Waits until all four have one certificate of the authority, which is not this one.
+/// Waits until all four hosts have the same CA certificate, different from `old`.
 fn expect_new_ca_cert(hosts: &Hosts, old: &str) -> String {
-    until("one new certificate of the authority", TIMEOUT, || {
+    until("the same new CA certificate on all hosts", TIMEOUT, || {
         let new = read_cluster_file(hosts, 0, "ca.pem");
         let has_new_cert = |host_index| {
             read_cluster_file(hosts, host_index, "ca.pem") == new
@@ -131,7 +132,7 @@ fn expect_new_ca_cert(hosts: &Hosts, old: &str) -> String {
     })
 }
 
-/// A certificate holds for 30 days.
+/// A host certificate is valid for 30 days.
 #[test]
 fn hosts_offline_for_sixty_days_recover_automatically() {
     let clock = FakeClock::new();
@@ -144,7 +145,7 @@ fn hosts_offline_for_sixty_days_recover_automatically() {
     expect_healthy(&hosts, "all");
 }
 
-/// The authority's certificate holds for ten years.
+/// The CA certificate is valid for ten years.
 #[test]
 fn ca_certificate_is_renewed_even_while_hosts_are_offline() {
     let clock = FakeClock::new();
@@ -158,6 +159,6 @@ fn ca_certificate_is_renewed_even_while_hosts_are_offline() {
     advance_with_hosts_offline(&mut hosts, &clock, &[2, 3], &[17 * 365]);
     expect_new_ca_cert(&hosts, &ca_cert);
     expect_healthy(&hosts, "late");
-    // The gateway's token names its own certificate of the authority, and the members.
+    // A token printed by the gateway identifies the gateway's CA certificate and lists the members.
     join(&hosts, 4, 3);
 }

@@ -1,10 +1,11 @@
-//! A command at the cluster socket succeeds only if no move can undo it.
+//! A command on the cluster socket succeeds only if a later failover or drain cannot undo it.
 
 use berth_harness::{DockerCli, until};
 
 use crate::{TIMEOUT, cluster, cluster_socket, expect_why, run_sleeper, running_on, shell};
 
-/// Runs containers on the last of `count` hosts, free to move later. A soft constraint would pass over a host that is slow.
+/// Runs containers on the last of `count` hosts without pinning them, by pausing the other hosts. A soft
+/// constraint would skip a slow host.
 fn run_on_last(docker: &DockerCli, count: u8, names: &[&str], flags: &str) {
     let set_others = |availability: &str| {
         for host_index in 0..count - 1 {
@@ -38,7 +39,7 @@ fn a_command_fails_unless_the_store_has_recorded_it() {
     expect_why(&hosts, 0, "renamed", "keeps its image ready");
     docker.ok(&["stop", "started"]);
     hosts.docker(2)[0].ok(&["network", "create", "back"]);
-    // The engine of host2 is still reached, and its reports reach no majority.
+    // host2's engine stays reachable, but its status reports cannot reach a store quorum.
     let cut = crate::BLOCK_PEER_PORT;
     shell(&hosts, 2, cut);
     let (stop, kill) = std::thread::scope(|scope| {
@@ -49,7 +50,7 @@ fn a_command_fails_unless_the_store_has_recorded_it() {
         let (stop, kill) = (run("stop stopped"), run("kill killed"));
         let (update, rename) = (run("update --restart no updated"), run("rename renamed other"));
         let (start, connect) = (run("start started"), run("network connect back updated"));
-        // The host that is asked records a removal itself.
+        // Removal succeeds, because the host that receives the request records it in the store itself.
         docker.ok(&["rm", "-f", "removed"]);
         update.join().unwrap().assert_fails("updated");
         rename.join().unwrap().assert_fails("renamed");
@@ -84,7 +85,7 @@ fn a_command_fails_unless_the_store_has_recorded_it() {
 fn a_container_that_is_removed_during_a_drain_stays_removed() {
     let hosts = cluster(2);
     let docker = cluster_socket(&hosts, 0);
-    // It ignores SIGTERM, so its old host takes long to stop it.
+    // The container ignores SIGTERM, so stopping it on the old host takes a long time.
     run_on_last(&docker, 2, &["web"], "--stop-timeout 600");
     docker.ok(&["node", "update", "--availability", "drain", "host1"]);
     expect_why(&hosts, 0, "web", "which was drained");
@@ -159,16 +160,16 @@ fn host_restart_does_not_undo_a_stop() {
     });
     docker.ok(&["stop", "confirmed"]);
     docker.ok(&["node", "update", "--availability", "pause", "host0"]);
-    // Without the voter, the containers of host1 wait after its start.
+    // With the only voter down, host1's containers wait to start after it reboots.
     hosts.power_off(0);
     hosts.power_off(1);
     hosts.lan.heal();
     hosts.start_host(1, "host1");
     hosts.docker(1)[0].ok(&["stop", "waiting"]);
-    // A start that fails cancels nothing.
+    // A failed manual start does not cancel the pending automatic start.
     assert_ne!(hosts.docker(1)[0].run(&["start", "other"]).code, 0);
     hosts.start_host(0, "host0");
-    until("the start of the other one", TIMEOUT, || {
+    until("the container named other to start", TIMEOUT, || {
         running_on(&hosts, 1).pop()
     });
     expect_why(&hosts, 0, "waiting", "only running containers");
@@ -181,10 +182,10 @@ fn prune_skips_a_container_stopped_by_a_drain() {
     let docker = cluster_socket(&hosts, 0);
     hosts.docker(1)[0].ok(&["network", "create", "back"]);
     run_on_last(&docker, 2, &["web"], "--network back --stop-signal KILL");
-    // It ignores SIGTERM, and holds the move up.
+    // `db` ignores SIGTERM, which delays the move.
     run_on_last(&docker, 2, &["db"], "--network back --stop-timeout 600");
     docker.ok(&["node", "update", "--availability", "drain", "host1"]);
-    until("the stop of web", TIMEOUT, || {
+    until("web to stop", TIMEOUT, || {
         (running_on(&hosts, 1) == ["db"]).then_some(())
     });
     for host_index in [0, 1] {
@@ -238,7 +239,7 @@ fn job_started_manually_after_an_outage_does_not_run_again() {
     hosts.start_host(1, "host1");
     hosts.docker(1)[0].ok(&["start", "-a", "job"]);
     hosts.start_host(0, "host0");
-    until("the start of web", TIMEOUT, || {
+    until("web to start", TIMEOUT, || {
         (running_on(&hosts, 1) == ["web"]).then_some(())
     });
     expect_why(&hosts, 0, "job", "only running containers");
@@ -307,8 +308,8 @@ fn store_tracks_a_container_in_restart_backoff() {
     crate::schedule_only_on(&hosts, 1, || {
         docker.ok(&["run", "-d", "--name=loop", "--restart=always", "app", "false"])
     });
-    // From the fifth restart on it waits for more than a second.
-    until("a long wait", TIMEOUT, || {
+    // From the fifth restart on, the backoff is longer than a second.
+    until("a long restart backoff", TIMEOUT, || {
         let state = docker.ok(&[
             "inspect",
             "-f",
@@ -366,7 +367,7 @@ fn stale_cluster_view_neither_confirms_nor_misroutes_commands() {
     });
     assert_eq!(running_on(&hosts, 0), ["again", "kept", "web.host0"]);
 
-    // The others have an outdated report of that host.
+    // The other hosts now have a stale status report from host1.
     crate::expect_lost(&hosts, 0, 1);
     local_docker.ok(&["rename", "db", "backup"]);
     let new = run_sleeper(local_docker, "db", "");
@@ -387,7 +388,8 @@ fn rm_without_force_from_a_stale_host_spares_a_moved_container() {
     hosts.berth(0, &["drain", "host2"]).ok();
     std::thread::scope(|scope| {
         let removal = scope.spawn(|| cluster_socket(&hosts, 1).run(&["rm", "web"]));
-        // Nothing shows that it has reached the old host. If the cut ends before, the new host refuses it.
+        // There is no way to observe that the request has reached the old host. If the partition heals first,
+        // the new host rejects it.
         let sent = std::time::Instant::now();
         until("the request", TIMEOUT, || {
             (sent.elapsed().as_secs() >= 1).then_some(())
@@ -418,7 +420,7 @@ fn partitioned_host_does_not_mistake_its_container_for_a_new_one_of_the_same_nam
     run_sleeper(&docker, "web", "").ok();
     std::thread::scope(|scope| {
         let stop = scope.spawn(|| partitioned.run(&["stop", "web"]));
-        until("the stop of the old one", TIMEOUT, || {
+        until("the old container to stop", TIMEOUT, || {
             running_on(&hosts, 1).is_empty().then_some(())
         });
         hosts.lan.heal();

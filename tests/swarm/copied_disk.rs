@@ -1,10 +1,11 @@
-//! A machine that was made from the disk of a member.
+//! Tests a machine that was cloned from a member's disk.
 
 use berth_harness::{Hosts, need_root, until};
 
 use crate::{TIMEOUT, berth, expect_key, expect_voters, host_list, put, shell, store_request};
 
-/// Three hosts, and a stopped fourth machine with the disk of host2; the line that joins, and the id of a container of host2.
+/// Starts three hosts, plus a stopped fourth with a clone of host2's disk. Also returns the join command and
+/// the ID of a container on host2.
 fn cluster_with_a_clone() -> (Hosts, String, String) {
     need_root();
     let mut hosts = Hosts::start(&berth(), 4);
@@ -28,7 +29,8 @@ fn cluster_with_a_clone() -> (Hosts, String, String) {
         "true",
     ];
     let id = crate::cluster_socket(&hosts, 0).ok(&create);
-    // The engine's directory names the bridge of its host, so the copy gets the same container in another way.
+    // The engine's data directory contains its host's bridge name and cannot be copied, so create the same
+    // container on the clone through the API.
     let target = format!("/containers/create?name=web&berth-id={id}");
     let (json, body) = (
         [("Content-Type", "application/json")],
@@ -49,7 +51,7 @@ fn cluster_with_a_clone() -> (Hosts, String, String) {
     (hosts, join_command, id)
 }
 
-/// `is_cut_off`: the copy starts before its network works.
+/// With `starts_offline`, the clone starts before its network is up.
 fn check_original_keeps_its_identity(starts_offline: bool) {
     let (mut hosts, join_command, id) = cluster_with_a_clone();
     let join = [
@@ -62,13 +64,13 @@ fn check_original_keeps_its_identity(starts_offline: bool) {
     }
     hosts.start_host(3, "host2");
     shell(&hosts, 3, "ip link set eth0 up");
-    until("both machines to log it", TIMEOUT, || {
+    until("both machines to log the copied disk", TIMEOUT, || {
         [2, 3]
             .iter()
             .all(|host_index| hosts.log(*host_index).contains("copied disk"))
             .then_some(())
     });
-    // It remembers that, also when it cannot reach the original.
+    // The clone remembers that it is a clone, even when it cannot reach the original.
     hosts.process(3).kill();
     shell(&hosts, 3, "ip link set eth0 down");
     hosts.start_host(3, "host2");

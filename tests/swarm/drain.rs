@@ -1,4 +1,4 @@
-//! Containers move because an operator says so, and for no other reason.
+//! Drain and rebalance: containers on a healthy host move only at an operator's request.
 
 use berth_harness::{Hosts, need_root, until};
 
@@ -7,7 +7,7 @@ use crate::{
     running_on,
 };
 
-/// moby/moby#24103: a host that was new or back stayed empty, and people restarted services by script.
+/// moby/moby#24103: new or returning hosts stayed empty, so users scripted service restarts.
 #[test]
 fn a_drained_host_is_emptied_and_a_rebalance_fills_it() {
     need_root();
@@ -66,7 +66,7 @@ fn a_drained_host_is_emptied_and_a_rebalance_fills_it() {
     });
     assert!(hosts.berth(0, &["rebalance"]).stderr.contains("no move"));
 
-    // A host that leaves keeps its containers, and the others do not start them a second time.
+    // A host that leaves keeps its containers, and the cluster does not start duplicates of them.
     hosts.berth(1, &["leave"]).ok();
     until("one host", TIMEOUT, || {
         (host_list(&hosts, 0).len() == 1).then_some(())
@@ -84,7 +84,7 @@ fn container_moved_back_is_not_killed_by_its_earlier_stop_timeout() {
     let stopped = std::time::Instant::now();
     hosts.berth(0, &["drain", "--undo", "host1"]).ok();
     hosts.berth(0, &["drain", "host0"]).ok();
-    until("the end of that timeout", TIMEOUT, || {
+    until("the stop timeout to elapse", TIMEOUT, || {
         (stopped.elapsed().as_secs() > 10).then_some(())
     });
     assert_eq!(running_on(&hosts, 1), ["web"]);
@@ -103,7 +103,7 @@ fn a_change_of_labels_does_not_repeat_a_drain() {
     docker.ok(&["node", "update", "--label-add", "rack=7", "host1"]);
     docker.ok(&["node", "update", "--label-add", "rack=7", "host1"]);
     hosts.berth(0, &["hosts", "label", "host1", "row=2"]).ok();
-    // `why` shows only a reason that the scheduler has written after the last change.
+    // `berth why` only shows reasons that the scheduler wrote after the latest change.
     expect_why(&hosts, 0, "web", "it was started after the drain");
     assert_eq!(running_on(&hosts, 1), ["web"]);
     hosts.berth(0, &["drain", "host1"]).ok();
@@ -139,7 +139,7 @@ fn a_restart_does_not_start_the_instance_that_a_move_is_stopping() {
         local_docker
             .run(&["restart", "-t", "0", "web"])
             .assert_fails("is moving to another host");
-        // Until it is removed, its policy keeps it listed as restarting.
+        // Until the old container is removed, its restart policy keeps it listed as restarting.
         assert_eq!(local_docker.ok(&["ps", "-q", "--filter", "status=running"]), "");
         drain.join().unwrap().ok();
     });

@@ -1,4 +1,4 @@
-//! The containers of a lost host come up elsewhere, and nothing else does or ends.
+//! Failover: a lost host's containers start on other hosts, and no other container is started or stopped.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -10,7 +10,7 @@ use crate::{
     run_sleeper, running_on,
 };
 
-/// Three hosts, of which `first` gets what is placed before [`activate_all`].
+/// Starts three hosts and pauses all but `first`, so that containers are placed there until [`activate_all`].
 fn cluster(first: u8) -> Hosts {
     need_root();
     let hosts = Hosts::start(&berth(), 3);
@@ -36,7 +36,7 @@ fn activate_all(hosts: &Hosts) {
     }
 }
 
-/// Waits until another host keeps the image of a container.
+/// Waits until a standby host has the container's image.
 fn expect_standby(hosts: &Hosts, name: &str) {
     let docker = cluster_socket(hosts, 0);
     let (image, current_host) = (
@@ -59,7 +59,7 @@ fn started_at(docker: &DockerCli, name: &str) -> String {
     docker.ok(&["inspect", "-f", "{{.State.Running}} {{.State.StartedAt}}", name])
 }
 
-/// Waits until a container runs on another host than this one, which is not asked.
+/// Waits until a container runs on a host other than `lost`, which is not queried.
 fn expect_elsewhere(hosts: &Hosts, lost: u8, name: &str) -> u8 {
     until(&format!("{name} on another host"), TIMEOUT, || {
         (0..3).find(|host_index| {
@@ -71,7 +71,7 @@ fn expect_elsewhere(hosts: &Hosts, lost: u8, name: &str) -> u8 {
     })
 }
 
-/// A group of three that moves, and four that do not.
+/// Runs a group of three containers that fails over together, and four containers that do not fail over.
 fn run_others(docker: &DockerCli) {
     docker.ok(&["network", "create", "shop"]);
     run_sleeper(docker, "front", "--restart unless-stopped --network shop").ok();
@@ -89,7 +89,8 @@ fn run_others(docker: &DockerCli) {
     run_sleeper(docker, "unwanted", "--restart always -v data:/data").ok();
 }
 
-/// classicswarm#2569: the image was private. swarmkit#2373: the volume was empty. moby/moby#30327: "running", while nothing ran.
+/// Covers classicswarm#2569 (private image), swarmkit#2373 (empty volume after a move) and moby/moby#30327
+/// (shown as running although it was not).
 #[test]
 fn restartable_containers_fail_over_and_the_rest_wait_for_their_host() {
     let mut hosts = cluster(0);
@@ -155,16 +156,17 @@ fn restartable_containers_fail_over_and_the_rest_wait_for_their_host() {
     check_lost_host_returns(&mut hosts, host_index);
 }
 
-/// The lost host comes back before it reaches the others: only what cannot have moved starts. `web` has moved to the host `at`.
+/// Restarts the lost host while it is still partitioned: only containers that cannot fail over may start.
+/// `web` has moved to host `web_host`.
 fn check_lost_host_returns(hosts: &mut Hosts, web_host: u8) {
     let docker = cluster_socket(hosts, 1);
     hosts.start_host(0, "host0");
-    until("the containers that are bound", TIMEOUT, || {
+    until("the host-bound containers to start", TIMEOUT, || {
         (running_on(hosts, 0).len() >= 3).then_some(())
     });
     assert_eq!(running_on(hosts, 0), ["db", "pinned", "unwanted"]);
     hosts.lan.heal();
-    until("the end of what was replaced", TIMEOUT, || {
+    until("the replaced containers to be removed", TIMEOUT, || {
         let names = hosts.docker(0)[0].ok(&["ps", "-a", "--format", "{{.Names}}"]);
         let networks = hosts.docker(0)[0].ok(&["network", "ls", "-q", "--filter", "type=custom"]);
         (names.lines().count() == 4 && networks.is_empty()).then_some(())
@@ -184,8 +186,8 @@ fn check_lost_host_returns(hosts: &mut Hosts, web_host: u8) {
     );
 }
 
-/// coreos/fleet#1289: a new leader stopped everything. moby/moby#32416: a moment without a network ended a service for good.
-/// moby/moby#39028: after a split, a task that was replaced ran on.
+/// Covers coreos/fleet#1289 (a new leader stopped everything), moby/moby#32416 (a brief network outage
+/// stopped a service permanently) and moby/moby#39028 (a replaced task kept running after a partition).
 #[test]
 fn partitioned_host_keeps_running_and_stops_replaced_containers_after_healing() {
     let hosts = cluster(0);
@@ -201,7 +203,7 @@ fn partitioned_host_keeps_running_and_stops_replaced_containers_after_healing() 
     run_sleeper(&minority, "other", "--restart always -e constraint:node!=host0").ok();
     expect_standby(&hosts, "web");
     let before = ["stuck", "other"].map(|name| started_at(&minority, name));
-    // This host leads the store, and schedules.
+    // host0 is the Raft leader and runs the scheduler.
     hosts.lan.isolate(0);
     let refused = run_sleeper(&minority, "new", "");
     assert!(
@@ -216,14 +218,18 @@ fn partitioned_host_keeps_running_and_stops_replaced_containers_after_healing() 
         "stuck",
         "waits: no host fits: node==host0: not host1, host2; answers: not host0",
     );
-    assert_eq!(running_on(&hosts, 0), ["stuck", "web"], "silence stops nothing");
+    assert_eq!(
+        running_on(&hosts, 0),
+        ["stuck", "web"],
+        "a partition stops no containers"
+    );
     hosts.lan.heal();
     let address = [format!("192.0.2.{}:8080", host_index + 1)];
-    until("the host that was cut off", TIMEOUT, || {
+    until("the partitioned host to catch up", TIMEOUT, || {
         let addresses = registered_addresses(&hosts, 1, "web");
         assert!(
             addresses.is_empty() || addresses == address,
-            "the old copy is registered: {addresses:?}"
+            "the old container is registered: {addresses:?}"
         );
         (running_on(&hosts, 0) == ["stuck"]
             && addresses == address
@@ -246,7 +252,7 @@ fn drain_does_not_report_a_partitioned_host_as_empty() {
     assert_eq!(running_on(&hosts, 2), ["web"]);
 }
 
-/// A backup knows nothing of younger containers, and knows of some that were removed since.
+/// A backup lacks containers created after it and still lists those removed since.
 #[test]
 fn store_restore_and_upgrade_stop_no_containers() {
     need_root();
@@ -282,7 +288,7 @@ fn store_restore_and_upgrade_stop_no_containers() {
     run_sleeper(&docker, "removed", "").ok();
 }
 
-/// The time from the loss of a host until its container runs and is registered elsewhere.
+/// Measures the time from a host's loss until its container is running and registered on another host.
 #[test]
 fn failover_completes_within_seconds() {
     let mut hosts = cluster(0);
@@ -303,15 +309,15 @@ fn failover_completes_within_seconds() {
         assert_eq!(running_on(&hosts, host_index), ["web"]);
         hosts.lan.heal();
         hosts.start_host(lost, &format!("host{lost}"));
-        until("the end of the old copy", TIMEOUT, || {
-            assert_eq!(running_on(&hosts, lost), [""; 0], "the old copy has started");
+        until("the old container to be removed", TIMEOUT, || {
+            assert_eq!(running_on(&hosts, lost), [""; 0], "the old container has started");
             hosts.docker(lost)[0].ok(&["ps", "-aq"]).is_empty().then_some(())
         });
     }
     times.sort();
     let (median, worst) = (times[times.len() / 2], times[times.len() - 1]);
     println!("{} losses: median {median:?}, worst {worst:?}", times.len());
-    // One loss beside other tests says nothing of a median.
+    // Apply the strict limits only in a full run: one sample taken alongside other tests gives no meaningful median.
     let limits = rounds(
         (TIMEOUT, TIMEOUT),
         (Duration::from_secs(10), Duration::from_secs(15)),

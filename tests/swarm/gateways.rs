@@ -1,4 +1,4 @@
-//! A gateway leaves a member that is cut off from the others.
+//! A gateway switches away from a member that is partitioned from the others.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;

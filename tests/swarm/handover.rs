@@ -1,4 +1,5 @@
-//! A planned move gives the old container up only when the new one runs, and a moved container is complete.
+//! Planned moves: the old container is removed only once the new one runs, and a moved container keeps its
+//! full configuration.
 
 use std::net::TcpListener;
 
@@ -41,7 +42,7 @@ fn scheduler_avoids_port_used_by_a_host_process_without_stopping_the_container()
         "{drained:?}"
     );
     assert_eq!(started(), before);
-    // Where no host has the port free, it is created all the same, and only its start fails.
+    // If the port is not free on any host, the container is still created; only its start fails.
     docker.ok(&["rm", &docker.ok(&["create", "-p", "8000:80", "app", "true"])]);
     drop(port_holder);
     hosts.berth(0, &["drain", "host1"]).ok();
@@ -53,7 +54,7 @@ fn failed_move_restarts_the_old_container_with_its_files() {
     let hosts = cluster(2);
     let docker = cluster_socket(&hosts, 0);
     hosts.docker(1)[0].ok(&["network", "create", "back"]);
-    // Its program is no part of its image.
+    // The container's executable is not in its image, so it cannot start on another host.
     schedule_only_on(&hosts, 1, || {
         docker.ok(&[
             "create",
@@ -163,7 +164,7 @@ services:
     });
     assert_eq!(log, "hello from the container\n");
     assert_eq!(docker.ok(&["exec", "shop-web-1", "cat", "/settings"]), "live");
-    // The project is taken down before its old host is back.
+    // Remove the Compose project before its old host returns.
     docker.ok(&["rm", "-f", "shop-web-1", "shop-db-1"]);
     let has_network = |host_index: &u8| {
         !hosts.docker(*host_index)[0]
@@ -204,7 +205,7 @@ fn moving_group_awaiting_health_check_is_listed_on_new_host_and_blocks_leave() {
     );
     hosts.berth(0, &["leave"]).assert_fails("is moving");
     docker.ok(&["exec", "db", "touch", "/tmp/ready"]);
-    until("the start of web", TIMEOUT, || {
+    until("web to start", TIMEOUT, || {
         (running_on(&hosts, 0) == ["db", "web"]).then_some(())
     });
 }
@@ -226,7 +227,7 @@ fn job_that_exited_while_berth_was_down_stays_on_its_drained_host() {
             job,
         ])
     });
-    until("its trap", TIMEOUT, || {
+    until("the job to set its signal trap", TIMEOUT, || {
         (docker.ok(&["logs", "job"]) == "ready").then_some(())
     });
     let pid = docker.inspect("job", "/State/Pid");
@@ -256,7 +257,7 @@ fn static_ip_container_moves_only_with_its_subnet_and_failure_leaks_no_network()
     );
     let networks = target.ok(&["network", "ls", "--filter=type=custom", "--format={{.Name}}"]);
     assert_eq!(networks, "other");
-    // A connect that fails leaves an unused network as it was.
+    // A failed `network connect` leaves an unused network unchanged.
     target.ok(&[
         "run",
         "-d",

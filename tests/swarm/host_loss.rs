@@ -1,4 +1,4 @@
-//! Hosts that are silent, lost, moved or gone.
+//! Hosts that become unresponsive, are lost, change their address or leave.
 
 use std::process::Command;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use nix::sys::signal::Signal;
 
 use crate::{TIMEOUT, berth, expect_key, expect_voters, expect_why, host_list, put, timed};
 
-/// moby/moby#24407 and classicswarm#1336: one host that does not answer must not stop everything.
+/// moby/moby#24407 and classicswarm#1336: one unresponsive host must not block the whole cluster.
 #[test]
 fn unresponsive_host_is_reported_and_lost_host_recovers() {
     need_root();
@@ -38,7 +38,7 @@ fn unresponsive_host_is_reported_and_lost_host_recovers() {
     });
     hosts.process(2).signal(Signal::SIGSTOP);
     let (time, rows) = timed(|| list_containers(&hosts, 0));
-    // A list does not wait the 5 s that a request about one container gives a host.
+    // Listing must not wait for the 5 s timeout that applies to requests for a single container.
     assert!(time < Duration::from_secs(5), "ps took {time:?}");
     assert!(rows.contains("web2 Unknown (host2"), "{rows}");
     assert!(
@@ -50,10 +50,10 @@ fn unresponsive_host_is_reported_and_lost_host_recovers() {
     let why = hosts.berth(0, &["why", "web2"]).stdout;
     assert!(why.contains("respond"), "{why}");
     hosts.process(2).signal(Signal::SIGCONT);
-    until("the host that was silent", TIMEOUT, || {
+    until("the paused host to respond again", TIMEOUT, || {
         (!list_containers(&hosts, 0).contains("Unknown")).then_some(())
     });
-    // The first host leads; it is lost without a word.
+    // Kill the first host, which is the leader, without a graceful shutdown.
     hosts.process(0).kill();
     put(&hosts, 1, "after", "loss");
     expect_key(&hosts, 2, "after", "loss");
@@ -68,13 +68,13 @@ fn unresponsive_host_is_reported_and_lost_host_recovers() {
     expect_why(&hosts, 1, "web2", "it has no ports");
     hosts.start_host(0, "host0");
     expect_key(&hosts, 0, "after", "loss");
-    until("its containers", TIMEOUT, || {
+    until("host0's containers to be listed as up", TIMEOUT, || {
         let rows = list_containers(&hosts, 1);
         (!rows.contains("Unknown") && rows.contains("web0 Up")).then_some(())
     });
 }
 
-/// moby/moby#41043: another address ended the Swarm.
+/// moby/moby#41043: an IP address change broke the swarm.
 #[test]
 fn host_is_reachable_after_an_address_change() {
     need_root();
@@ -87,13 +87,13 @@ fn host_is_reachable_after_an_address_change() {
         let args: Vec<&str> = ["-n", &namespace].into_iter().chain(args.split(' ')).collect();
         run(Command::new("ip").args(args), TIMEOUT).ok();
     };
-    // For a while its only address is that of its containers' bridge, as between two leases of DHCP.
+    // For a while the host's only address is that of its container bridge, as between two DHCP leases.
     run_ip("addr del 192.0.2.3/24 dev eth0");
-    until("the host to miss its address", TIMEOUT, || {
+    until("the host to detect the loss of its address", TIMEOUT, || {
         hosts.log(2).contains("has lost its address").then_some(())
     });
     run_ip("addr add 192.0.2.99/24 dev eth0");
-    until("its new address", TIMEOUT, || {
+    until("the host's new address", TIMEOUT, || {
         let rows = host_list(&hosts, 0);
         rows.iter()
             .any(|row| row["host"]["address"] == "192.0.2.99")
@@ -145,7 +145,7 @@ fn a_join_counts_and_keeps_v3_keys_and_static_services() {
             .to_owned()
     };
     etcdctl(0, &["put", "taken", "first"]);
-    // More than one page of them.
+    // Write more keys than fit in one page.
     for key in (0..33)
         .map(|number| format!("key{number}"))
         .chain(["taken".to_owned()])
@@ -183,12 +183,12 @@ fn hosts_get_their_standalone_keys_back_after_leaving() {
     expect_key(&hosts, 1, "own", "before");
     assert!(
         hosts.docker(1)[0].ok(&["ps"]).contains("web"),
-        "its containers go on"
+        "the host's containers keep running"
     );
     until("two hosts", TIMEOUT, || {
         (host_list(&hosts, 0).len() == 2).then_some(())
     });
-    // The one that goes has the only vote of two hosts, or one of two.
+    // The leaving host is either the only voter or one of two.
     hosts.berth(0, &["leave"]).ok();
     expect_key(&hosts, 2, "shared", "x");
     put(&hosts, 2, "alone", "x");
@@ -196,13 +196,14 @@ fn hosts_get_their_standalone_keys_back_after_leaving() {
     expect_key(&hosts, 2, "shared", "x");
     let after_leave = hosts.berth(2, &["hosts"]);
     assert!(after_leave.stderr.contains("berth up"), "{after_leave:?}");
-    // And it stays so.
+    // The standalone state survives a restart.
     assert!(hosts.process(2).stop().success());
     hosts.start_host(2, "host2");
     expect_key(&hosts, 2, "alone", "x");
 }
 
-/// The only host with a vote is lost, and its disk: the other one has all keys, and goes on when somebody says so.
+/// The only voter is lost along with its disk. The other host has all keys and continues alone with
+/// `--force-new-cluster`.
 #[test]
 fn second_of_two_hosts_recovers_with_force_new_cluster() {
     need_root();
@@ -228,7 +229,7 @@ fn second_of_two_hosts_recovers_with_force_new_cluster() {
     hosts.berth(1, &["hosts", "rm", "host0"]).ok();
     assert_eq!(host_list(&hosts, 1).len(), 1);
     assert_eq!(hosts.cluster(1)[0].ok(&["ps", "--format", "{{.Names}}"]), "web");
-    // Another one takes its place.
+    // A fresh host replaces the lost one.
     assert!(hosts.process(1).stop().success());
     hosts.start_host(1, "host1");
     let line = hosts.berth(1, &["up"]).ok().to_owned();
@@ -259,7 +260,7 @@ fn gateway_replaces_a_removed_member_immediately() {
     });
 }
 
-/// Without this a cluster of four that has lost one host would not bear the loss of a second.
+/// Without this replacement, a four-host cluster that has lost one host would not survive losing a second.
 #[test]
 fn gateway_replaces_a_member_that_stays_unresponsive() {
     need_root();
@@ -295,7 +296,7 @@ fn gateway_replaces_a_member_that_stays_unresponsive() {
         let row = host_list(&hosts, 0).remove(1);
         (row["silent"].is_null() && row["host"]["is_member"] == false).then_some(())
     });
-    // Nobody lets a host in that was removed, so that it cannot tell anybody that it leaves.
+    // The cluster rejects connections from a removed host, so it cannot announce its leave and needs `--force`.
     hosts.berth(0, &["hosts", "rm", "--force", "host1"]).ok();
     hosts.berth(1, &["leave", "--force"]).ok();
     expect_key(&hosts, 1, "own", "before");
@@ -318,7 +319,7 @@ fn failed_gateway_promotions_do_not_block_the_next_candidate() {
         blocked,
         "iptables -A OUTPUT -p tcp --dport 2380 -j REJECT",
     );
-    // As if it had lost power just after it was added.
+    // Simulate a gateway that lost power just after it was added as a member.
     hosts.power_off(lost);
     hosts
         .berth(

@@ -1,4 +1,4 @@
-//! Hosts that join, and those that are turned away with the next step.
+//! Joining a cluster, and rejected joins, whose errors must say what to do next.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::process::Command;
@@ -45,7 +45,7 @@ fn docker_swarm_init_join_and_leave_work() {
     );
 }
 
-/// k3s#532: two Raspberry Pis with the factory name. moby/moby#34635: the address in the token.
+/// Covers k3s#532 (two Raspberry Pis with the default hostname) and moby/moby#34635 (the address in the token).
 #[test]
 fn hosts_with_the_same_hostname_get_unique_names() {
     need_root();
@@ -89,14 +89,15 @@ fn failed_join_explains_the_cause_and_can_be_retried() {
         &["join", &old],
         "berth up on a host of the cluster prints a new one",
     );
-    // The right secret with another authority's fingerprint: the handshake fails, so the secret is not sent.
+    // The right secret with another CA's fingerprint: the TLS handshake fails, so the secret is not sent.
     let mut foreign = BASE64_URL_SAFE_NO_PAD
         .decode(new.strip_prefix("berth-").unwrap())
         .unwrap();
     foreign[1] ^= 1;
     let foreign = format!("berth-{}", BASE64_URL_SAFE_NO_PAD.encode(foreign));
-    refused(&["join", &foreign], "is outdated or of another cluster");
-    // moby/moby#27647: an address that no interface has is as good as the call from the other side says.
+    refused(&["join", &foreign], "is outdated or for another cluster");
+    // moby/moby#27647: an advertised address that no local interface has is accepted only if the cluster can
+    // connect back to it.
     refused(
         &["join", "--advertise-addr", "192.0.2.77", &new],
         "--advertise-addr",
@@ -120,11 +121,11 @@ fn failed_join_explains_the_cause_and_can_be_retried() {
     assert_eq!(
         join_token(&hosts, 1, &[]).len(),
         new.len() + 20,
-        "both take hosts in"
+        "the token lists both hosts"
     );
 }
 
-/// moby/moby#42660: off for longer than the certificate holds.
+/// moby/moby#42660: a host was offline until after its certificate expired.
 #[test]
 fn host_with_an_expired_certificate_gets_a_new_one() {
     need_root();
@@ -151,12 +152,12 @@ fn host_with_an_expired_certificate_gets_a_new_one() {
     put(&hosts, 1, "back", "yes");
     expect_key(&hosts, 0, "back", "yes");
     hosts.docker(1)[0].ok(&["run", "-d", "--name", "web", "app", "sleep", "1000"]);
-    until("its containers", TIMEOUT, || {
+    until("host1's container to be listed", TIMEOUT, || {
         hosts.cluster(0)[0].ok(&["ps"]).contains("web").then_some(())
     });
 }
 
-/// Key and certificates of a host as they were a month ago.
+/// Builds a host's key and certificate chain in PEM, with a certificate that expired a minute ago.
 fn expired_identity(id: &str, ca_cert: &str, ca_key: &str) -> String {
     use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair};
     let now = time::OffsetDateTime::now_utc();
@@ -209,7 +210,7 @@ fn a_reinstalled_member_joins_once_the_old_one_is_removed() {
     crate::expect_voters(&hosts, 3);
 }
 
-/// A request for one of the cluster's own keys, as the first host makes it.
+/// Sends a request for an internal cluster key, using the first host's credentials.
 fn cluster_key_request(hosts: &Hosts, method: &str, key: &str, body: &str) -> Response {
     let host_config = std::fs::read(hosts.path(0, "data/cluster/host.json")).unwrap();
     let host_config: serde_json::Value = serde_json::from_slice(&host_config).unwrap();
@@ -274,7 +275,7 @@ fn secret_files_are_root_only_and_backups_encrypted_until_an_outdated_host_joins
     assert!(!is_plaintext());
     let outdated = r#"value={"format":1,"id":"01d","name":"old","address":"127.0.0.1","port":1}"#;
     cluster_key_request(&hosts, "PUT", "hosts/01d", outdated);
-    until("a plain backup, and a warning", TIMEOUT, || {
+    until("an unencrypted backup, and a warning", TIMEOUT, || {
         (is_plaintext() && hosts.log(0).contains("backups are not encrypted")).then_some(())
     });
 }

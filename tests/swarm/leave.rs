@@ -1,4 +1,4 @@
-//! `berth leave` and repeated joins: no record and no key is lost, and a refused command changes nothing.
+//! `berth leave` and repeated joins: no cluster record or key is lost, and a rejected command changes nothing.
 
 use berth_harness::{Hosts, request_unix, until};
 
@@ -68,7 +68,7 @@ fn a_refused_leave_changes_nothing() {
     let before = container_pid();
     hosts.process(2).kill();
     expect_lost(&hosts, 1, 2);
-    // host0 would be left without a majority.
+    // If host1 left, host0 would have no quorum.
     let refused = hosts.berth(1, &["leave"]);
     refused.assert_fails("the host stays in its cluster");
     refused.assert_fails("silent members: host2");
@@ -109,7 +109,7 @@ fn a_live_host_is_removed_only_by_force() {
 fn a_forced_leave_during_a_move_still_notifies_the_others() {
     let hosts = cluster(2);
     let docker = cluster_socket(&hosts, 0);
-    // It ignores its stop signal, so the move takes five seconds.
+    // The container ignores its stop signal, so the move takes five seconds.
     let slow = "run -d --name slow --restart always --stop-timeout 5 app sleep 10000";
     schedule_only_on(&hosts, 1, || docker.ok(&slow.split(' ').collect::<Vec<_>>()));
     docker.ok(&["node", "update", "--availability", "drain", "host1"]);
@@ -158,7 +158,7 @@ fn new_host_reusing_a_lost_hosts_address_is_not_mistaken_for_it() {
 fn a_host_that_leaves_keeps_no_container_that_has_failed_over() {
     let hosts = cluster(2);
     let docker = cluster_socket(&hosts, 0);
-    // It ignores SIGTERM, so its removal is under way during the leave.
+    // The container ignores SIGTERM, so its removal is still in progress during the leave.
     let run = "run -d --name web --restart always --stop-timeout 8 app sleep 10000";
     schedule_only_on(&hosts, 1, || docker.ok(&run.split(' ').collect::<Vec<_>>()));
     expect_why(&hosts, 0, "web", "keeps its image ready");
@@ -225,7 +225,7 @@ fn a_token_that_names_only_the_joining_host_is_refused() {
     berth_harness::need_root();
     let hosts = Hosts::start(&crate::berth(), 2);
     let join_command = hosts.berth(0, &["up"]).ok().to_owned();
-    // As keepalived needs it: any address can be bound, and is still not this host's.
+    // With `ip_nonlocal_bind` (used by keepalived), any address can be bound without belonging to this host.
     crate::shell(&hosts, 1, "echo 1 > /proc/sys/net/ipv4/ip_nonlocal_bind");
     join(&hosts, 1, 0);
     hosts.berth(0, &["leave"]).ok();
@@ -268,7 +268,7 @@ fn voter_with_a_full_disk_transfers_its_vote_on_forced_leave() {
     expect_key(&hosts, 1, "before", "1");
     hosts.set_free_space(0, 0);
     let leave_output = hosts.berth(0, &["leave", "--force"]);
-    // Its own store may find no room, and then the command says so.
+    // The host's standalone store may fail for lack of space, in which case the command reports that.
     assert!(
         leave_output.code == 0 || leave_output.stderr.contains("does not work on its own yet"),
         "{leave_output:?}"

@@ -1,4 +1,4 @@
-//! `berth machine`: a real sshd in namespaces becomes a host of the cluster, and so do local machines.
+//! Tests of `berth machine`: provisioning cluster hosts over a real sshd in namespaces, and as local machines.
 
 use std::fs;
 use std::process::Command;
@@ -10,11 +10,11 @@ use berth_harness::{
 
 use crate::{TIMEOUT, berth, cluster_socket, expect_key, host_list, host_of, put, run_sleeper, timed};
 
-/// Longest a command may take.
+/// Timeout for a command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A system of its own for sshd: changes of /etc and of the places that berth is installed in stay inside, and everything ends with
-/// the first process. `admin` may use sudo, and `guest` may not. Each login prints a greeting.
+/// Script that runs sshd in a sandbox: changes to `/etc` and berth's install paths stay private, and all
+/// processes die with PID 1. `admin` may use sudo; `guest` may not. Each login prints a greeting.
 const SSHD_SANDBOX_SCRIPT: &str = r#"
     mkdir "$1/etc"; mount -t tmpfs tmpfs "$1/etc"; mkdir "$1/etc/upper" "$1/etc/work"
     mount -t overlay overlay -o "lowerdir=/etc,upperdir=$1/etc/upper,workdir=$1/etc/work" /etc
@@ -30,14 +30,14 @@ const SSHD_SANDBOX_SCRIPT: &str = r#"
         -o PasswordAuthentication=no -o 'Subsystem=sftp internal-sftp' -o PermitUserRC=no -o KexAlgorithms=curve25519-sha256 &
     wait"#;
 
-/// A person at the first host, with a home of their own.
+/// A simulated user on the first host, with a private home directory.
 struct Operator<'a> {
     hosts: &'a Hosts,
     home: Scratch,
 }
 
 impl Operator<'_> {
-    /// Runs a line of a shell, in which `berth` is the first host's.
+    /// Runs a shell script in which `berth` talks to the first host.
     fn shell(&self, line: &str) -> CommandOutput {
         let bin_dir = std::path::Path::new(env!("CARGO_BIN_EXE_berth"))
             .parent()
@@ -60,7 +60,7 @@ impl Operator<'_> {
     }
 }
 
-/// Runs a line when it is dropped, also after a failure.
+/// Runs a cleanup script on drop, even after a test failure.
 struct CleanupGuard<'a>(&'a Operator<'a>, String);
 
 impl Drop for CleanupGuard<'_> {
@@ -69,7 +69,8 @@ impl Drop for CleanupGuard<'_> {
     }
 }
 
-/// Starts sshd on a host of the network, with keys for the operator. Two of them lead to a system that pretends to be another.
+/// Starts sshd on a LAN host and creates the operator's SSH keys. Two keys use `setarch` to fake an i686
+/// machine and a 2.6 kernel.
 fn start_sshd(operator: &Operator<'_>, lan: &Lan, host_index: u8) -> Process {
     let keys = r#"
         for key in host-key key stranger i686 old; do ssh-keygen -q -t ed25519 -N '' -f $key; done
@@ -108,7 +109,7 @@ fn expect_strict_checking(operator: &Operator<'_>, create: &str) {
     operator.shell(&line).assert_fails("accept no unknown host key");
 }
 
-/// A wrapper logs the commands that ssh is given, which are in base64.
+/// Uses an `ssh` wrapper to log the base64-encoded remote commands, and checks that they contain no secrets.
 fn create_without_secrets_in_arguments(operator: &Operator<'_>, create: &str) {
     let wrap = r#"mkdir spy; printf '#!/bin/sh\necho "$*" >> %s/arguments; exec /usr/bin/ssh "$@"\n' "$PWD" > spy/ssh; chmod +x spy/ssh"#;
     operator
@@ -127,7 +128,7 @@ fn create_without_secrets_in_arguments(operator: &Operator<'_>, create: &str) {
     );
 }
 
-/// docker/machine#1890: without a working key, create waited for ever.
+/// docker/machine#1890: without a working key, `create` hung forever.
 fn expect_failures(operator: &Operator<'_>, create: &str) {
     for (flags, expected_error, advice) in [
         (
@@ -174,12 +175,12 @@ fn expect_failures(operator: &Operator<'_>, create: &str) {
         operator
             .shell(&format!("{create} 'a;b'"))
             .stderr
-            .contains("is no name of a host")
+            .contains("is not a valid host name")
     );
     assert_eq!(operator.shell("berth machine ls -q").ok(), "");
 }
 
-/// docker-machine's commands for the machine `box`, on which the container `db` runs.
+/// Checks the docker-machine subcommands against the machine `box`, which runs the container `db`.
 fn expect_commands(operator: &Operator<'_>) {
     for (line, expected) in [
         ("berth machine ssh box rm /run/open/.bashrc", "Welcome"),
@@ -204,7 +205,7 @@ fn expect_commands(operator: &Operator<'_>) {
             "echo x > file; berth machine scp -q file 'box:/run/open/a b+'; berth machine scp -q 'box:/run/open/a b+' back; cat back",
             "x",
         ),
-        // A colleague has no files, and the same key.
+        // Another user with an empty home directory gets the same client key.
         (
             "export HOME=$PWD/other; eval $(berth machine env box); docker ps --format '{{.Names}}'",
             "db",
@@ -246,9 +247,9 @@ fn generic_driver_provisions_a_cluster_host_over_ssh() {
     let cleanup = CleanupGuard(
         &operator,
         format!(
-            "ssh -F config -i key box 'sudo sh -c \"kill \\$(cat /run/berth-service.pid); until berth engine --stop-containers \
-             --until-stdin-ends --listen-dns= --cgroup-parent {cgroup} --data-dir {}/engine; do [ -e /usr/local/bin/berth ] || exit; \
-             sleep 0.2; done\"'",
+            "ssh -F config -i key box 'sudo sh -c \"kill \\$(cat /run/berth-service.pid); until berth \
+             engine --stop-containers --until-stdin-ends --listen-dns= --cgroup-parent {cgroup} --data-dir \
+             {}/engine; do [ -e /usr/local/bin/berth ] || exit; sleep 0.2; done\"'",
             data.display()
         ),
     );
@@ -272,7 +273,11 @@ fn generic_driver_provisions_a_cluster_host_over_ssh() {
     let before = operator.shell(started).ok().to_owned();
     expect_commands(&operator);
     operator.shell("berth machine upgrade box").ok();
-    assert_eq!(operator.shell(started).ok(), before, "its containers run on");
+    assert_eq!(
+        operator.shell(started).ok(),
+        before,
+        "containers keep running during the upgrade"
+    );
     assert_eq!(
         operator.shell("berth machine rm -y box").ok(),
         "Successfully removed box"
@@ -290,7 +295,7 @@ fn generic_driver_provisions_a_cluster_host_over_ssh() {
     Leftovers::of(&[&cgroup]).expect_none();
 }
 
-/// The local machine `host1` has the container `db`, with a volume.
+/// Checks stop and restart of the local machine `host1`, which runs the container `db` with a volume.
 fn expect_stop_and_restart(operator: &Operator<'_>, docker: &DockerCli) {
     assert_eq!(
         operator.shell("berth machine url host1").ok(),
@@ -320,7 +325,7 @@ fn expect_stop_and_restart(operator: &Operator<'_>, docker: &DockerCli) {
     expect_log("started stopped started stopped started");
 }
 
-/// Nothing is left of a virtual machine that cannot be made. `cargo xtask hosts` boots real ones.
+/// A failed VM creation leaves nothing behind. `cargo xtask hosts` boots real VMs.
 fn expect_failed_vm_is_cleaned_up(operator: &Operator<'_>) {
     for (flags, expected_error) in [
         ("", "needs --qemu-image"),

@@ -1,6 +1,7 @@
-//! Hosts that belong together, driven by docker's clients: one view of all containers, one store, and what happens when a host is cut
-//! off, lost, copied or turned away. The names of some tests say which public report they come from.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on says so by a panic")]
+//! Multi-host cluster tests driven by the Docker CLI: a single view of all containers, a shared store, and
+//! hosts that are partitioned, lost, cloned or rejected. Some tests cite the public bug report that they
+//! reproduce.
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod access;
 mod ca_rotation;
@@ -36,14 +37,14 @@ use std::time::{Duration, Instant};
 use berth_harness::{Berth, CommandOutput, DockerCli, Hosts, eventually, request, request_unix, until};
 use serde_json::Value;
 
-/// Longest wait for something that takes a moment.
+/// Default timeout for waits and commands.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn berth() -> Berth {
     Berth::new(env!("CARGO_BIN_EXE_berth"))
 }
 
-/// A request to the keys API of a host, at the address that its apps use.
+/// Sends a request to a host's store at the loopback address that applications use. Returns the JSON body on success.
 fn store_request(hosts: &Hosts, host_index: u8, method: &str, target: &str, body: &str) -> Option<Value> {
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
     let address = "127.0.0.1:2379".parse().unwrap();
@@ -56,7 +57,7 @@ fn store_request(hosts: &Hosts, host_index: u8, method: &str, target: &str, body
         .map(|response| response.json())
 }
 
-/// Waits until a value that was written on one host is read on another.
+/// Waits until a key has the given value when read on this host.
 fn expect_key(hosts: &Hosts, host_index: u8, key: &str, value: &str) {
     eventually(&format!("{key} on host {host_index}"), TIMEOUT, || {
         let response = store_request(hosts, host_index, "GET", &format!("/v2/keys/{key}"), "")?;
@@ -76,19 +77,20 @@ fn put(hosts: &Hosts, host_index: u8, key: &str, value: &str) {
     });
 }
 
-/// The hosts as `berth hosts` tells a program.
+/// The JSON output of `berth hosts`.
 fn host_list(hosts: &Hosts, host_index: u8) -> Vec<Value> {
     let listed = hosts.berth(host_index, &["--output", "json", "hosts"]);
     serde_json::from_str(listed.ok()).unwrap()
 }
 
-/// A list from the own socket of a host. Waits poll these, and starting a client each time would cost ten times as much.
+/// Fetches a list from a host's local socket. Wait loops poll this, and spawning a CLI each time would cost
+/// ten times as much.
 fn api_list(hosts: &Hosts, host_index: u8, target: &str) -> Vec<Value> {
     let response = request_unix(&hosts.path(host_index, "berth.sock"), "GET", target, &[], b"").unwrap();
     serde_json::from_value(response.json()).unwrap()
 }
 
-/// Waits until so many members have a vote.
+/// Waits until the store has `count` voting members.
 fn expect_voters(hosts: &Hosts, count: usize) {
     eventually(&format!("{count} voters"), TIMEOUT, || {
         let members = store_request(hosts, 0, "GET", "/berth/members", "")?;
@@ -101,7 +103,7 @@ fn expect_voters(hosts: &Hosts, count: usize) {
     });
 }
 
-/// Starts so many hosts and makes one cluster of them.
+/// Starts `count` hosts and joins them into one cluster.
 fn cluster(count: u8) -> Hosts {
     berth_harness::need_root();
     let hosts = Hosts::start(&berth(), count);
@@ -110,10 +112,10 @@ fn cluster(count: u8) -> Hosts {
     hosts
 }
 
-/// A shell line that cuts a member off from the other members, and leaves its other ports open.
+/// A shell script that blocks a member's Raft peer port and leaves its other ports open.
 const BLOCK_PEER_PORT: &str = "for way in INPUT OUTPUT; do for side in sport dport; do iptables -A $way -p tcp --$side 2380 -j DROP; done; done";
 
-/// Runs a shell line in the network of a host.
+/// Runs a shell script in a host's network namespace.
 fn shell(hosts: &Hosts, host_index: u8, script: &str) {
     let mut command = std::process::Command::new("sh");
     hosts
@@ -124,7 +126,7 @@ fn shell(hosts: &Hosts, host_index: u8, script: &str) {
         .ok();
 }
 
-/// Waits until host `at` lists a host as silent.
+/// Waits until host `host_index` lists host `lost` as unresponsive.
 fn expect_lost(hosts: &Hosts, host_index: u8, lost: u8) {
     eventually(&format!("host{lost} to be lost"), TIMEOUT, || {
         let is_lost = |row: &Value| row["host"]["name"] == format!("host{lost}") && row["silent"].is_u64();
@@ -135,24 +137,25 @@ fn expect_lost(hosts: &Hosts, host_index: u8, lost: u8) {
     });
 }
 
-/// Docker's client at the cluster's socket of a host.
+/// A Docker client for a host's cluster socket.
 fn cluster_socket(hosts: &Hosts, host_index: u8) -> DockerCli {
     hosts.cluster(host_index).remove(0)
 }
 
-/// Runs a container that sleeps, and ends at once when it is stopped. The flags are words with one blank between them.
+/// Runs a `sleep` container that exits immediately when stopped. `flags` is split at whitespace.
 fn run_sleeper(docker: &DockerCli, name: &str, flags: &str) -> CommandOutput {
     let args = format!("run -d --stop-signal KILL --name {name} {flags} app sleep 10000");
     docker.run(&args.split_whitespace().collect::<Vec<_>>())
 }
 
-/// Runs `work` while only one host takes containers. A soft constraint would not be certain on a busy machine.
+/// Runs `work` with all other hosts paused, so that new containers land on this host. A soft constraint is
+/// unreliable on a busy machine.
 fn schedule_only_on<T>(hosts: &Hosts, host_index: u8, work: impl FnOnce() -> T) -> T {
     let others =
         (0..u8::try_from(host_list(hosts, host_index).len()).unwrap()).filter(|other| *other != host_index);
     let set_others = |availability: &str| {
         for other in others.clone() {
-            // What `docker node update` does, without starting a client.
+            // Equivalent to `docker node update`, without spawning the CLI.
             let (socket, node) = (
                 hosts.path(host_index, "cluster.sock"),
                 format!("/nodes/host{other}"),
@@ -188,7 +191,7 @@ fn berth_on_cluster_socket(hosts: &Hosts, host_index: u8, arguments: &[&str]) ->
         .on_host(host_index, || berth_harness::run(&mut command, 2 * TIMEOUT))
 }
 
-/// The number of the host of a container.
+/// The index of the host that a container is on.
 fn host_of(docker: &DockerCli, name: &str) -> u8 {
     let host = docker.inspect(name, "/Node/Name");
     host.trim_start_matches("host").parse().unwrap()
@@ -205,7 +208,8 @@ fn running_on(hosts: &Hosts, host_index: u8) -> Vec<String> {
     names
 }
 
-/// What `docker ps` prints once these words are in it: a busy host may miss the second that it has for a list.
+/// Polls `docker ps` until its output contains all `expected` strings, and returns it. A busy host may miss
+/// the one-second deadline for listing.
 fn expect_listed(docker: &DockerCli, flags: &[&str], expected: &[&str]) -> String {
     until(&format!("{expected:?} in docker ps"), TIMEOUT, || {
         let rows = docker.ok(&[&["ps"], flags].concat());
@@ -216,9 +220,9 @@ fn expect_listed(docker: &DockerCli, flags: &[&str], expected: &[&str]) -> Strin
     })
 }
 
-/// Waits until `berth why` says something of a container.
+/// Waits until the output of `berth why` for a container contains `expected`.
 fn expect_why(hosts: &Hosts, host_index: u8, name: &str, expected: &str) {
-    until(&format!("{expected:?} of {name}"), TIMEOUT, || {
+    until(&format!("{expected:?} in berth why {name}"), TIMEOUT, || {
         hosts
             .berth(host_index, &["why", name])
             .stdout
@@ -227,7 +231,7 @@ fn expect_why(hosts: &Hosts, host_index: u8, name: &str, expected: &str) {
     });
 }
 
-/// The addresses under which a port of a service is registered.
+/// The addresses registered under `/services/<service>`.
 fn registered_addresses(hosts: &Hosts, host_index: u8, service: &str) -> Vec<String> {
     let response = store_request(
         hosts,

@@ -1,4 +1,4 @@
-//! The name of a volume or an image means one thing on all hosts.
+//! A volume or image name refers to the same object on all hosts.
 
 use berth_harness::{CommandOutput, DockerCli, Registry, Scratch, until};
 
@@ -29,7 +29,7 @@ fn volume_name_resolves_to_the_same_data_from_every_host() {
     first.ok(&["volume", "create", "data"]);
     assert_eq!(hosts.docker(0)[0].ok(&["volume", "ls", "-q"]), "");
     assert_eq!(run_with_data_volume(&first, &[], "cat /data/table").ok(), "rows");
-    // An empty twin, as older versions made them.
+    // Create an empty volume with the same name on another host, as older versions did.
     hosts.docker(0)[0].ok(&["volume", "create", "data"]);
     for docker in [&second, &first] {
         assert_eq!(run_with_data_volume(docker, &[], "cat /data/table").ok(), "rows");
@@ -38,7 +38,7 @@ fn volume_name_resolves_to_the_same_data_from_every_host() {
     assert_eq!(run_with_data_volume(&first, &[], "cat /data/table").ok(), "rows");
     let on_host1 = ["-e", "constraint:node==host1"];
     run_with_data_volume(&first, &on_host1, "true").assert_fails("no host fits: volume data");
-    // One for each host, on request.
+    // A separate volume per host is possible when explicitly requested.
     let cached = |docker: &DockerCli, host: &str| {
         docker.ok(&["volume", "create", "cache"]);
         let constraint = format!("constraint:node=={host}");
@@ -116,7 +116,7 @@ fn tag_resolves_to_the_most_recently_tagged_image() {
     let old = build(1);
     assert_eq!(version(&first), "1");
     let new = build(2);
-    // The other hosts hear of a new image within a moment.
+    // The other hosts learn about a new image after a short delay.
     let expect_image = |id: &str| {
         until("the tag to move", TIMEOUT, || {
             let resolves =
@@ -125,7 +125,7 @@ fn tag_resolves_to_the_most_recently_tagged_image() {
         });
     };
     expect_image(&new);
-    // Another name for the old image changes nothing.
+    // Adding another tag to the old image does not change what `site` resolves to.
     second.ok(&["tag", &old, "site:previous"]);
     assert_eq!(version(&second), "2");
     second.ok(&["tag", &old, "site"]);
@@ -135,7 +135,7 @@ fn tag_resolves_to_the_most_recently_tagged_image() {
     local_docker.ok(&["tag", &old, "site"]);
     expect_image(&old);
     assert_eq!(version(&first), "1");
-    // A host that keeps the name for an older image must not make that the current one.
+    // If a host cannot remove the tag from an older image, the tag must not revert to that image.
     hosts.docker(1)[0].ok(&["create", "site", "true"]);
     hosts.docker(1)[0].ok(&["rmi", "site:previous"]);
     local_docker.ok(&["tag", &new, "site"]);
@@ -157,12 +157,12 @@ fn empty_duplicate_volume_is_ignored_and_partitioned_host_creates_none() {
     cluster_socket(&hosts, 0)
         .run(&["volume", "create", "other"])
         .assert_fails("majority");
-    // As after an attempt that the store has not recorded.
+    // Simulate an earlier `volume create` that the store did not record.
     hosts.docker(0)[0].ok(&["volume", "create", "other"]);
     cluster_socket(&hosts, 0)
         .run(&["volume", "create", "other"])
         .assert_fails("has not recorded");
-    until("the warning of why", TIMEOUT, || {
+    until("the staleness warning from berth why", TIMEOUT, || {
         hosts
             .berth(0, &["why", "web"])
             .stderr
@@ -182,9 +182,9 @@ fn compose_project_is_placed_with_its_volume_regardless_of_start_order() {
         "com.docker.compose.project=shop",
         "shop_default",
     ];
-    // What a `compose down` leaves on a host that is off.
+    // Simulate the network that `compose down` leaves on an offline host.
     other.ok(&network);
-    // The name of this project's volume only looks alike.
+    // This volume belongs to another project whose name has the same prefix.
     docker.ok(&[
         "volume",
         "create",
@@ -210,7 +210,7 @@ fn compose_project_is_placed_with_its_volume_regardless_of_start_order() {
         "touch",
         "/data/table",
     ]);
-    // The host's report of its container has the volume too.
+    // Once the host's status report shows the marker container, it includes the volume too.
     run_sleeper(&other, "marker", "").ok();
     until("the report of host1", TIMEOUT, || {
         (crate::host_list(&hosts, 0)[1]["running"] == 1).then_some(())
@@ -241,7 +241,7 @@ fn untagged_images_count_for_moves_and_removals() {
     second.ok(&["rmi", "app"]);
     crate::schedule_only_on(&hosts, 0, || run_sleeper(&docker, "web", "--restart always")).ok();
     hosts.berth(0, &["drain", "host0"]).ok();
-    // The name stays with the older image of host1, so its copy of the newer one gets none.
+    // On host1 the tag stays on the older image, so its copy of the newer image is untagged.
     second.ok(&["tag", "child", "site"]);
     first.ok(&["create", "--name", "base", "app", "true"]);
     let new = first.ok(&["commit", "-c", "ENV NEW=1", "base", "site"]);
@@ -252,7 +252,7 @@ fn untagged_images_count_for_moves_and_removals() {
     });
     docker.ok(&["rmi", "site"]);
     assert_ne!(second.run(&["image", "inspect", &new]).code, 0);
-    // Only the copy of host0 goes.
+    // Only host0's copy of the image is deleted.
     let kept = first.ok(&["commit", "-c", "ENV NEW=2", "base", "old-name"]);
     docker.ok(&["node", "update", "--availability", "active", "host0"]);
     docker.ok(&["run", "--rm", "-e", "constraint:node==host1", "old-name", "true"]);
@@ -296,7 +296,7 @@ fn service_directory_is_removed_after_its_keys_expire_in_an_outage() {
     };
     until("the key", TIMEOUT, || has(&hosts, "web/80-tcp").then_some(()));
     hosts.power_off(1);
-    until("its expiry", 2 * TIMEOUT, || {
+    until("the key to expire", 2 * TIMEOUT, || {
         (!has(&hosts, "web/80-tcp")).then_some(())
     });
     hosts.lan.heal();
@@ -338,7 +338,7 @@ fn unused_duplicate_network_does_not_split_a_compose_project() {
             .code
             == 0
     };
-    // On host0 and host2 it is what an `up` leaves while host1 is silent.
+    // The networks on host0 and host2 simulate a `compose up` run while host1 was unreachable.
     for host_index in [1, 0, 2] {
         create(host_index, "network", "shop");
     }
@@ -354,7 +354,7 @@ fn unused_duplicate_network_does_not_split_a_compose_project() {
         "--network shop -e constraint:node==host1",
     )
     .ok();
-    // Its status has the network when it has the volume.
+    // `volume create` waits for host1's status report, which then includes the network too.
     cluster_socket(&hosts, 1).ok(&["volume", "create", "later"]);
     let docker = cluster_socket(&hosts, 0);
     run_sleeper(&docker, "refused", "--network shop -e constraint:node==none").assert_fails("no host fits");
@@ -377,12 +377,12 @@ fn unused_duplicate_network_does_not_split_a_compose_project() {
     ]);
     let with_data = "run --rm --network shop -v external:/data app cat /data/file";
     cluster_socket(&hosts, 2).ok(&with_data.split(' ').collect::<Vec<_>>());
-    // An empty volume keeps no container on its host.
+    // An empty volume does not pin a container to its host.
     create(0, "network", "shop");
     hosts.docker(0)[0].ok(&["volume", "create", "empty"]);
     run_sleeper(&docker, "cache", "--network shop -v empty:/data").ok();
     assert_eq!(host_of(&docker, "cache"), 1);
-    // With a volume, host2 has a project of its own.
+    // With a project volume, host2 counts as having its own instance of the project.
     create(2, "volume", "shop_data");
     run_sleeper(
         &cluster_socket(&hosts, 2),
@@ -467,7 +467,7 @@ fn move_does_not_restore_a_removed_image_tag() {
         docker.ok(&["run", "-d", "--stop-signal", "KILL", "old", "sleep", "1000"])
     });
     docker.ok(&["rmi", "old"]);
-    // This returns once the host's status is in the store.
+    // `volume create` returns once the host's status is in the store.
     docker.ok(&["volume", "create", "later"]);
     hosts.berth(0, &["drain", "host0"]).ok();
     docker
@@ -478,7 +478,7 @@ fn move_does_not_restore_a_removed_image_tag() {
 #[test]
 fn a_push_goes_to_the_host_whose_image_got_the_tag_last() {
     let (hosts, scratch) = (cluster(2), Scratch::new());
-    // Only the second host reaches it.
+    // Only the second host can reach the registry.
     let registry = hosts.lan.on_host(1, || Registry::start(&scratch));
     let repository = format!("{}/app", registry.address());
     let (name, docker1) = (format!("{repository}:prod"), &hosts.docker(1)[0]);

@@ -1,4 +1,4 @@
-//! The scheduler learns of a host's own failures, and what should run does so again after an outage.
+//! The scheduler takes host-local failures into account, and containers run again after an outage.
 
 use berth_harness::{Hosts, need_root, until};
 
@@ -58,7 +58,7 @@ fn singleton_container_dies_with_its_keeper() {
     let keeper = sleep_processes(&cgroups)[0].keeper().unwrap();
     hosts.process(0).kill();
     kill_process(keeper);
-    until("the end of the container", TIMEOUT, || {
+    until("the container to exit", TIMEOUT, || {
         sleep_processes(&cgroups).is_empty().then_some(())
     });
 }
@@ -81,12 +81,12 @@ fn failover_containers_restart_after_an_outage_regardless_of_restart_policy() {
     };
     hosts.lan.isolate(1);
     let cgroups = cgroups(&hosts, 2);
-    until("the kill at the deadline", TIMEOUT, || {
+    until("the kill at the fencing deadline", TIMEOUT, || {
         (sleep_processes(&cgroups).len() == 2).then_some(())
     });
     expect_lost(&hosts, 0, 1);
     hosts.lan.heal();
-    until("the single container", TIMEOUT, || {
+    until("the singleton container to restart", TIMEOUT, || {
         (sleep_processes(&cgroups).len() == 3).then_some(())
     });
     hosts.power_off(1);
@@ -101,7 +101,7 @@ fn failover_containers_restart_after_an_outage_regardless_of_restart_policy() {
 #[test]
 fn announced_shutdown_fails_over_without_the_upgrade_grace_period() {
     need_root();
-    // The marker is in a /run of this thread's own.
+    // Give this thread a private `/run` for the shutdown marker file.
     nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
     let mut mount = std::process::Command::new("sh");
     berth_harness::run(
@@ -151,7 +151,7 @@ fn stale_container_of_a_rejoined_host_is_listed_and_removable() {
     hosts.lan.heal();
     hosts.join_all();
     crate::expect_listed(&docker, &["--format", "{{.Names}}"], &["web.host1"]);
-    until("a drain that passes over host1", TIMEOUT, || {
+    until("a drain that skips host1", TIMEOUT, || {
         let drained = hosts.berth(0, &["drain", "host0"]);
         drained
             .stdout
@@ -167,7 +167,7 @@ fn stale_container_of_a_rejoined_host_is_listed_and_removable() {
         .assert_fails("an old copy of it on host1");
     docker.ok(&["rename", "web.host1", "old"]);
     hosts.docker(1)[0].ok(&["rename", "old", "web"]);
-    // It stays a copy while its host has no lease.
+    // The container still counts as a stale duplicate while its host has no lease.
     crate::shell(&hosts, 1, crate::BLOCK_PEER_PORT);
     crate::expect_lost(&hosts, 0, 1);
     until("the removal", TIMEOUT, || {

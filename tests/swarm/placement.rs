@@ -1,4 +1,4 @@
-//! A new container goes to the host that fits.
+//! Placement of new containers on a suitable host.
 
 use berth_harness::{CommandOutput, DockerCli, Hosts, need_root, until};
 
@@ -13,14 +13,14 @@ fn expect_rejected(output: &CommandOutput, expected: &str) {
     );
 }
 
-/// The example of classic Swarm's manual.
+/// The example from the classic Swarm manual.
 #[test]
 fn constraints_select_the_host_and_errors_give_the_reason() {
     need_root();
     let disk = ["--label", "storage=disk"];
     let hosts = Hosts::start_with(&berth(), &[&disk, &disk, &["--label", "storage=ssd"]]);
     hosts.join_all();
-    // Only the host that is asked has this image.
+    // Only the host that receives the request has this image.
     hosts.docker(0)[0].ok(&[
         "create", "--name", "base", "--expose", "3306", "app", "sleep", "10000",
     ]);
@@ -55,7 +55,7 @@ fn constraints_select_the_host_and_errors_give_the_reason() {
             "db",
             "db is placed on host2\n  storage==ssd: not host0, host1\n",
         );
-        // The name is free the moment that the removal has returned.
+        // The name can be reused as soon as `rm` returns.
         docker.ok(&["rm", "-f", "db"]);
     }
     let docker = cluster_socket(&hosts, 1);
@@ -63,7 +63,7 @@ fn constraints_select_the_host_and_errors_give_the_reason() {
     assert_eq!(
         docker.ok(&["images", "-q", "mysql"]),
         "",
-        "its copy on host2 has gone too"
+        "the image is removed from host2 too"
     );
     expect_placement_errors(&hosts, &docker);
     expect_labels(&hosts, &docker);
@@ -89,7 +89,7 @@ fn expect_placement_errors(hosts: &Hosts, docker: &DockerCli) {
         &run_sleeper(docker, "odd", "-e constraint:node==host2 --cap-add NONSENSE"),
         "NONSENSE",
     );
-    until("a list without what was refused", TIMEOUT, || {
+    until("a list without the rejected containers", TIMEOUT, || {
         (docker.ok(&["ps", "-a", "--format", "{{.Names}}"]) == "base").then_some(())
     });
 }
@@ -157,7 +157,11 @@ fn placement_respects_ports_reservations_and_affinities() {
         "port 8080/tcp free: not host0, host1, host2",
     );
     docker.ok(&["stop", "web1"]);
-    assert_eq!(schedule("web3", "-p 8080:80"), 1, "what has ended takes nothing");
+    assert_eq!(
+        schedule("web3", "-p 8080:80"),
+        1,
+        "a stopped container reserves no port"
+    );
     assert_eq!(schedule("beside", "-e affinity:container==web2"), 2);
     assert_eq!(schedule("apart", "-e affinity:container!=web*"), 0);
     assert_eq!(schedule("linked", "--link web3"), 1);
@@ -198,7 +202,7 @@ fn containers_are_placed_on_the_host_with_their_data() {
         args.extend(["app", "sh", "-c", script]);
         docker.run(&args)
     };
-    // Until a container uses them, a volume and a network are only names: they follow it.
+    // An unused volume or network is not bound to a host: it follows the first container that uses it.
     docker.ok(&["volume", "create", "--label", "kept=yes", "data"]);
     let network = docker.ok(&["network", "create", "project"]);
     run(
@@ -220,7 +224,7 @@ fn containers_are_placed_on_the_host_with_their_data() {
         &run("-e constraint:node==host0 -v data:/data", "true"),
         "volume data: not host0",
     );
-    // A volume with data stays, also when no container has it.
+    // A volume with data stays on its host, even if no container uses it.
     hosts.docker(0)[0].ok(&["run", "--rm", "-v", "here:/data", "app", "touch", "/data/file"]);
     expect_rejected(
         &run("-e constraint:node==host1 -v here:/data", "true"),
@@ -232,7 +236,7 @@ fn containers_are_placed_on_the_host_with_their_data() {
     assert_eq!(
         host_of(&docker, "bound"),
         0,
-        "a path is that of the host that was asked"
+        "a bind mount refers to the host that received the request"
     );
     expect_why(
         &hosts,

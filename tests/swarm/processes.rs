@@ -1,4 +1,4 @@
-//! What really runs on the hosts, seen in `/proc` and without asking Berth.
+//! Finds the container processes that actually run on the hosts, through `/proc` and independently of Berth.
 
 use std::fs;
 
@@ -6,7 +6,7 @@ use berth_harness::Hosts;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-/// A `sleep` in a container. Its last argument tells the containers of a test apart.
+/// A `sleep` process in a container. Its last argument is a marker that identifies the container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SleepProcess {
     pub(crate) pid: i32,
@@ -14,7 +14,7 @@ pub(crate) struct SleepProcess {
     pub(crate) marker: u32,
 }
 
-/// The cgroups of so many hosts.
+/// The cgroup path components of the first `count` hosts.
 pub(crate) fn cgroups(hosts: &Hosts, count: u8) -> Vec<String> {
     (0..count)
         .map(|host_index| format!("/{}/", hosts.cgroup(host_index)))
@@ -48,12 +48,12 @@ pub(crate) fn sleep_processes(cgroups: &[String]) -> Vec<SleepProcess> {
 }
 
 impl SleepProcess {
-    /// A file in its container.
+    /// Reads a file in this process's container.
     pub(crate) fn read(&self, path: &str) -> Option<String> {
         fs::read_to_string(format!("/proc/{}/root{path}", self.pid)).ok()
     }
 
-    /// The process id of its keeper.
+    /// The PID of this process's keeper.
     pub(crate) fn keeper(&self) -> Option<i32> {
         let status = fs::read_to_string(format!("/proc/{}/status", self.pid)).ok()?;
         let parent: i32 = status
@@ -67,7 +67,7 @@ impl SleepProcess {
     }
 }
 
-/// SIGKILL; the process may have ended already.
+/// Sends SIGKILL, ignoring a process that has already exited.
 pub(crate) fn kill_process(pid: i32) {
     let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
 }

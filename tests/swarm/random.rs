@@ -1,4 +1,5 @@
-//! Users and faults in an order that a seed gives, on real processes. The oracle knows only the responses that users received.
+//! Randomized test: a seeded sequence of user commands and faults against real processes. The oracle's
+//! expectations come only from the responses that users received.
 //!
 //! `BERTH_FAULT_SEED` repeats a run, as far as timing allows. `BERTH_RANDOM_BINARY` tests another build.
 
@@ -17,15 +18,15 @@ use berth_harness::{Berth, CommandOutput, Hosts, need_root, rounds, run, until};
 use crate::processes::cgroups;
 use crate::{TIMEOUT, berth, expect_voters};
 
-/// Two hosts are as frequent as three.
+/// Cluster sizes to pick from; two and three hosts are equally likely.
 const CLUSTER_SIZES: [u8; 7] = [1, 2, 2, 3, 3, 4, 5];
 const STEPS: usize = 40;
-/// After this time a user gives a command up, and does not know its outcome.
+/// Seconds after which a user abandons a command, leaving its outcome unknown.
 const COMMAND_TIMEOUT: &str = "12";
-/// Runs at the same time, in the full run.
+/// Number of seeds tested in parallel in a full run.
 const THREADS: u64 = 4;
 
-/// What a user believes about a container.
+/// A container's expected state, based on acknowledged commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ExpectedState {
     Running,
@@ -37,13 +38,13 @@ enum ExpectedState {
 #[derive(Debug, Clone)]
 struct Container {
     id: String,
-    /// See [`crate::processes::SleepProcess`]; odd for `berth.single`.
+    /// Identifies the container's [`crate::processes::SleepProcess`]; odd for `berth.single` containers.
     marker: u32,
     expected: ExpectedState,
-    /// Each is none after a command without a clear outcome.
+    /// The expected name and CPU shares; each is `None` after a command with an unknown outcome.
     name: Option<String>,
     cpu_shares: Option<u32>,
-    /// The content of `/version` when it first ran.
+    /// The content of `/version` when the container first ran.
     version: Option<String>,
     volume: Option<usize>,
 }
@@ -61,7 +62,7 @@ struct World {
     /// The last byte of each host's address.
     addresses: Vec<u8>,
     containers: Vec<Container>,
-    /// The acknowledged lines of each volume.
+    /// The acknowledged lines written to each volume.
     volumes: Vec<Vec<String>>,
     keys: Vec<String>,
     serial: u32,
@@ -91,7 +92,7 @@ impl World {
         }
     }
 
-    #[allow(clippy::print_stdout, reason = "it is shown when the test fails")]
+    #[allow(clippy::print_stdout, reason = "the log is shown when the test fails")]
     fn log(&self, text: &str) {
         println!(
             "{} {:5.1} s: {text}",
@@ -143,13 +144,13 @@ impl World {
             assert_eq!(
                 self.hosts.process(host_index).exit_status(),
                 None,
-                "the process of host{host_index} has ended"
+                "the process of host{host_index} has exited"
             );
         }
     }
 }
 
-/// Sets its flag also when the run panics.
+/// Sets the flag on drop, even if the run panics.
 struct SetOnDrop<'a>(&'a AtomicBool);
 
 impl Drop for SetOnDrop<'_> {
@@ -171,7 +172,7 @@ fn run_seed(seed: u64) {
     });
 }
 
-/// Plays one seed; in the full run fifty, from a new one on.
+/// Runs one seed, or in a full run fifty consecutive seeds starting from a random one.
 fn run_seeds(fixed: u64) {
     need_root();
     let first = berth_harness::seed(fixed);

@@ -27,7 +27,7 @@ fn pid(hosts: &Hosts, host_index: u8, name: &str) -> String {
     hosts.docker(host_index)[0].inspect(name, "/State/Pid")
 }
 
-/// Waits until the gateway lists so many hosts, all of them ready.
+/// Waits until the gateway lists `count` hosts, all of them ready.
 fn expect_ready(hosts: &Hosts, count: usize) {
     until(&format!("{count} ready hosts"), TIMEOUT, || {
         let rows = host_list(hosts, 3);
@@ -65,7 +65,7 @@ fn restore(hosts: &mut Hosts, backup: &str) {
 fn a_restored_backup_brings_the_keys_back_and_keeps_all_containers() {
     let mut hosts = cluster(4);
     let old = run_on(&hosts, 3, "old");
-    // Of a member and of the gateway.
+    // One container on a member and one on the gateway.
     for (host_index, name) in [(2, "gone"), (3, "also-gone")] {
         schedule_only_on(&hosts, host_index, || {
             run_sleeper(&cluster_socket(&hosts, host_index), name, "--restart always")
@@ -75,7 +75,7 @@ fn a_restored_backup_brings_the_keys_back_and_keeps_all_containers() {
     }
     for (name, port) in [("removed", 81), ("kept", 82)] {
         run_sleeper(&hosts.docker(3)[0], name, &format!("-p {port}:80")).ok();
-        until("its registration", TIMEOUT, || {
+        until("the container's registration", TIMEOUT, || {
             registered_addresses(&hosts, 0, name).pop()
         });
     }
@@ -92,7 +92,7 @@ fn a_restored_backup_brings_the_keys_back_and_keeps_all_containers() {
     hosts.docker(3)[0].ok(&["rm", "-f", "removed"]);
 
     restore(&mut hosts, &backup);
-    // The last member and the gateway are late.
+    // The last member and the gateway come back later than the others.
     hosts.lan.isolate(3);
     (0..2).for_each(|host_index| hosts.start_host(host_index, &format!("host{host_index}")));
     let waits = |host_index: u8| {
@@ -102,7 +102,7 @@ fn a_restored_backup_brings_the_keys_back_and_keeps_all_containers() {
     };
     expect_why(&hosts, 0, "gone", &waits(2));
     hosts.start_host(2, "host2");
-    // The scheduler works again, and has not moved it.
+    // The scheduler is running again and has not moved the container created after the backup.
     expect_why(&hosts, 0, "new", "placed on host2");
     let availability =
         cluster_socket(&hosts, 0).ok(&["node", "inspect", "-f", "{{.Spec.Availability}}", "host1"]);
@@ -125,7 +125,7 @@ fn a_restored_backup_brings_the_keys_back_and_keeps_all_containers() {
     expect_why(&hosts, 3, "new", "placed on host2");
     let names = cluster_socket(&hosts, 3).ok(&["ps", "-a", "--format", "{{.Names}}"]);
     assert_eq!(BTreeSet::from_iter(names.lines()), ["kept", "new", "old"].into());
-    until("true registrations", TIMEOUT, || {
+    until("accurate registrations", TIMEOUT, || {
         (registered_addresses(&hosts, 0, "removed").is_empty()
             && registered_addresses(&hosts, 0, "kept").len() == 1)
             .then_some(())
@@ -183,7 +183,7 @@ fn member_that_lost_its_data_is_replaced_instead_of_serving_an_empty_store() {
     assert_eq!(store_request(&hosts, 2, "PUT", "/v2/keys/lost", "value=1"), None);
     assert!(hosts.log(2).contains("the data of this host's member is missing"));
     hosts.start_host(1, "host1");
-    until("its new member", 2 * TIMEOUT, || {
+    until("host2 to become a member again", 2 * TIMEOUT, || {
         hosts.path(2, "data/store/member").exists().then_some(())
     });
     crate::expect_voters(&hosts, 3);

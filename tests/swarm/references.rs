@@ -1,4 +1,4 @@
-//! Links, inherited volumes and shared namespaces survive a move, also when their targets were renamed or removed.
+//! Links, `--volumes-from` and shared namespaces survive a move, even if their targets were renamed or removed.
 
 use berth_harness::until;
 
@@ -92,7 +92,7 @@ fn a_fail_over_starts_the_link_target_that_has_no_restart_policy() {
     run_sleeper(&docker, "web", "--restart always --link db").ok();
     run_sleeper(&docker, "job", "--link db").ok();
     expect_why(&hosts, 0, "web", "keeps its image ready");
-    // A host that is back first starts the same ones.
+    // A host that returns before the failover starts the same set of containers.
     docker.ok(&["node", "update", "--availability", "pause", "host0"]);
     hosts.power_off(1);
     hosts.lan.heal();

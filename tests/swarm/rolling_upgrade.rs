@@ -1,4 +1,4 @@
-//! Hosts are upgraded one by one under load: no write is lost, no registration goes, and no container ends.
+//! Rolling upgrade under load: no write is lost, no registration disappears, and no container exits.
 
 use std::path::Path;
 use std::process::Command;
@@ -15,10 +15,10 @@ use crate::{
 /// The first commit that has `berth up`.
 pub(crate) const FIRST_CLUSTER_COMMIT: &str = "425f5ddb1f4dbae00bd487e8deca0430664d3900";
 
-/// The release.
+/// The commit of the released version.
 pub(crate) const RELEASE_COMMIT: &str = "d13e35b";
 
-/// Builds a commit from the history of this checkout, once.
+/// Builds a commit from this checkout's history, caching the result.
 pub(crate) fn build_commit(commit: &str) -> Berth {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("target/older")
@@ -37,14 +37,14 @@ pub(crate) fn build_commit(commit: &str) -> Berth {
     Berth::new(program)
 }
 
-/// What the clients have done.
+/// Shared state of the background write load.
 #[derive(Default)]
 struct WriteLoad {
     should_stop: AtomicBool,
     rounds: AtomicUsize,
 }
 
-/// Ends the load, also when an assertion fails.
+/// Stops the write load on drop, even if an assertion fails.
 struct StopOnDrop<'a>(&'a WriteLoad);
 
 impl Drop for StopOnDrop<'_> {
@@ -54,7 +54,7 @@ impl Drop for StopOnDrop<'_> {
 }
 
 impl WriteLoad {
-    /// Writes keys on one host after the other, in the namespace of each; returns those that were acknowledged.
+    /// Writes keys through each host in turn, from its network namespace. Returns the acknowledged keys.
     fn write(&self, namespaces: &[std::fs::File]) -> Vec<String> {
         let form = [("Content-Type", "application/x-www-form-urlencoded")];
         let (mut written, mut number) = (Vec::new(), 0);
@@ -104,14 +104,15 @@ fn keys_under(hosts: &Hosts, host_index: u8, directory: &str) -> Vec<Value> {
     )
 }
 
-/// Each registration with the index at which it was made: one that has gone and come back has another.
+/// Lists each registration with its `createdIndex`, which changes if it is deleted and recreated.
 fn registrations(hosts: &Hosts, host_index: u8) -> Vec<String> {
     let all = keys_under(hosts, host_index, "services");
     let line = |node: &Value| format!("{} {} {}", node["key"], node["value"], node["createdIndex"]);
     all.iter().map(line).collect()
 }
 
-/// With `BERTH_TEST_FULL=1` five hosts come from the first build that had `berth up`; else three from today's.
+/// With `BERTH_TEST_FULL=1`, upgrades five hosts from the first build that had `berth up`; otherwise three
+/// hosts from the current build.
 #[test]
 fn hosts_are_upgraded_under_load() {
     need_root();
@@ -133,7 +134,7 @@ fn hosts_are_upgraded_under_load() {
             "-p 8080:80",
         )
         .ok();
-        until("its registration", TIMEOUT, || {
+        until("the container's registration", TIMEOUT, || {
             registered_addresses(&hosts, 0, &format!("web{host_index}")).pop()
         });
     }
@@ -182,7 +183,7 @@ fn hosts_are_upgraded_under_load() {
         );
     }
     let last = count - 1;
-    until("hosts that take containers", TIMEOUT, || {
+    until("all hosts to be schedulable", TIMEOUT, || {
         let is_ready = |row: &Value| row["silent"].is_null() && row["host"]["takes_containers"] == true;
         host_list(&hosts, 0).iter().all(is_ready).then_some(())
     });
@@ -220,7 +221,7 @@ fn clusters_of_the_release_are_upgraded_without_restarting_a_container() {
             assert!(hosts.process(host_index).stop().success());
             hosts.start_host(host_index, &format!("host{host_index}"));
             put(&hosts, host_index, "upgraded", &host_index.to_string());
-            // Old and new hosts place containers together.
+            // Scheduling works with a mix of old and new hosts.
             for via in [0, count - 1] {
                 until("a container", TIMEOUT, || {
                     (crate::cluster_socket(&hosts, via)

@@ -1,4 +1,4 @@
-//! The join token and the variables of containers are for the hosts alone.
+//! Only cluster hosts can read the join token and containers' environment variables.
 
 use std::process::Command;
 
@@ -20,7 +20,7 @@ fn join_secret(hosts: &Hosts) -> String {
         .to_owned()
 }
 
-/// All that the keys port gives to a client without credentials.
+/// Everything that the store's client port returns to an unauthenticated client.
 fn unauthenticated_responses(hosts: &Hosts) -> String {
     let keys = [
         "",
@@ -95,7 +95,7 @@ fn secrets_do_not_leak_through_routes_backups_logs_or_readable_files() {
     };
     assert_eq!(["own", "_berth/cluster"].map(status), [200, 404]);
 
-    // The last host keeps the store, and the history in it.
+    // The last host to leave keeps the store, including its event history.
     hosts.berth(0, &["leave"]).ok();
     expect_hidden();
 }

@@ -1,4 +1,5 @@
-//! Builds older versions. `cargo xtask test` runs this before the first test, and only this with a network.
+//! Builds older Berth versions. `cargo xtask test` runs this before all other tests, and gives only this step
+//! network access.
 
 use crate::rolling_upgrade::{FIRST_CLUSTER_COMMIT, RELEASE_COMMIT, build_commit};
 

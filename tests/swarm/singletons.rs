@@ -1,4 +1,4 @@
-//! A container with the label `berth.single` never runs twice.
+//! Singleton containers: a container labelled `berth.single` never runs on two hosts at once.
 
 use std::time::Duration;
 
@@ -17,14 +17,14 @@ fn is_alive(pid: &str) -> bool {
     std::fs::read_link(format!("/proc/{pid}/exe")).is_ok()
 }
 
-/// Waits until another host runs `one`, whose copy with this process has to have ended by then.
+/// Waits until another host runs the container `one`, and asserts that its old process has exited by then.
 fn expect_failover(hosts: &Hosts, lost: u8, old_pid: &str) -> u8 {
     until("the container on another host", TIMEOUT, || {
         let had_exited = !is_alive(old_pid);
         let new = (0..3).find(|host_index| {
             *host_index != lost && running_on(hosts, *host_index).iter().any(|name| name == "one")
         })?;
-        assert!(had_exited || !is_alive(old_pid), "two copies run");
+        assert!(had_exited || !is_alive(old_pid), "two instances are running");
         Some(new)
     })
 }
@@ -46,12 +46,12 @@ fn singleton_is_killed_before_another_host_starts_it() {
     run_sleeper(&docker, "usual", "--restart always -e constraint:node==~host2").ok();
     let (one, usual) = (pid(&local_docker, "one"), pid(&local_docker, "usual"));
     expect_why(&hosts, 0, "one", "keeps its image ready");
-    // Its process does nothing any more: only the keeper can end the container.
+    // Freeze the host's daemon, so that only the keeper can kill the container.
     hosts.process(2).signal(Signal::SIGSTOP);
     let second = expect_failover(&hosts, 2, &one);
-    assert!(is_alive(&usual), "a container without the label runs on");
+    assert!(is_alive(&usual), "a container without the label keeps running");
     hosts.process(2).signal(Signal::SIGCONT);
-    until("the end of the old copies", TIMEOUT, || {
+    until("the old containers to be removed", TIMEOUT, || {
         let all = local_docker.ok(&["ps", "-a", "--format", "{{.Names}} {{.Status}}"]);
         let inspected = local_docker.run(&["inspect", "-f", "{{.State.Pid}}", "one"]);
         assert!(
@@ -67,11 +67,15 @@ fn singleton_is_killed_before_another_host_starts_it() {
     }
 }
 
-/// Watches a process for so long, which must not end meanwhile.
+/// Asserts that a process stays alive for the given time.
 fn expect_alive_for(pid: &str, time: Duration) {
     let started = std::time::Instant::now();
     until("the time to pass", TIMEOUT, || {
-        assert!(is_alive(pid), "it was killed after {:?}", started.elapsed());
+        assert!(
+            is_alive(pid),
+            "the process was killed after {:?}",
+            started.elapsed()
+        );
         (started.elapsed() > time).then_some(())
     });
 }
@@ -91,9 +95,11 @@ fn singleton_survives_an_upgrade_and_restarts_after_fencing() {
         return;
     }
     hosts.process(0).kill();
-    until("its deadline", TIMEOUT, || (!is_alive(&first)).then_some(()));
+    until("the fencing deadline", TIMEOUT, || {
+        (!is_alive(&first)).then_some(())
+    });
     hosts.start_host(0, "host0");
-    let second = until("its next start", TIMEOUT, || {
+    let second = until("the container to restart", TIMEOUT, || {
         Some(pid(&local_docker, "one")).filter(|pid| is_alive(pid))
     });
     hosts.berth(0, &["leave"]).ok();

@@ -1,4 +1,4 @@
-//! The cluster socket behaves like a host's own, and names work as they did before `berth up`.
+//! The cluster socket behaves like a host's local socket, and names resolve as they did before `berth up`.
 
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;

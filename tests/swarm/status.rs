@@ -1,4 +1,4 @@
-//! What hosts report while others are down, restart and join.
+//! Status, health and events reported while other hosts are down, restarting or joining.
 
 use berth_harness::{Hosts, Process, need_root, until};
 
@@ -37,11 +37,11 @@ fn member_without_quorum_reports_unresponsive_hosts_and_lists_its_containers() {
 #[test]
 fn lost_member_is_unhealthy_and_its_services_are_deregistered() {
     let mut hosts = cluster(3);
-    // Its registrations would last for long by themselves.
+    // Use a long TTL, so that host2's registrations cannot simply expire.
     assert!(hosts.process(2).stop().success());
     hosts.start_host_with(2, "host2", &["--ttl", "600"]);
     run_sleeper(&hosts.docker(2)[0], "web", "-p 8000:80").ok();
-    until("its registration", TIMEOUT, || {
+    until("the container's registration", TIMEOUT, || {
         registered_addresses(&hosts, 0, "web").pop()
     });
     crate::expect_why(&hosts, 0, "web.host2", "found at");
@@ -54,7 +54,7 @@ fn lost_member_is_unhealthy_and_its_services_are_deregistered() {
         health.code == 5 && health.stdout.contains("no result from host host2"),
         "{health:?}"
     );
-    // Its kernel still accepts connections.
+    // After SIGSTOP, the host's kernel still accepts TCP connections.
     hosts.process(2).signal(nix::sys::signal::Signal::SIGSTOP);
     until("no registration", TIMEOUT, || {
         registered_addresses(&hosts, 0, "web").is_empty().then_some(())

@@ -1,4 +1,4 @@
-//! One view of the containers of all hosts.
+//! The cluster socket presents a single view of the containers on all hosts.
 
 use std::time::Duration;
 
@@ -28,15 +28,15 @@ fn containers_are_reached_from_every_host() {
     };
     let before: Vec<String> = (0..3).map(started_at).collect();
     let (time, ()) = timed(|| hosts.join_all());
-    // A join that waits out the start timeout of its store takes 10 s.
+    // A join that hits its store's start timeout would take 10 s.
     assert!(time < Duration::from_secs(20), "two hosts took {time:?} to join");
     assert_eq!(
         (0..3).map(started_at).collect::<Vec<_>>(),
         before,
-        "containers go on"
+        "containers keep running"
     );
     for host_index in 0..3 {
-        // The hosts' clients take turns, unless the run is full.
+        // Each host tests a different Docker CLI version; a full run tests all versions on every host.
         let clients = hosts.cluster(host_index);
         let client_index = usize::from(host_index) % clients.len();
         for docker in rounds(&clients[client_index..=client_index], &clients[..]) {
@@ -51,7 +51,7 @@ fn containers_are_reached_from_every_host() {
                 assert_eq!(docker.run(&["exec", &name, "sh", "-c", "exit 7"]).code, 7);
                 let host = docker.ok(&["inspect", "-f", "{{.Node.Name}}", &name]);
                 assert_eq!(host, format!("host{other}"));
-                // It takes seconds.
+                // `docker stats` takes seconds, so a short run checks only one container per host.
                 if is_full_run() || other == (host_index + 1) % 3 {
                     assert!(docker.ok(&["stats", "--no-stream", &name]).contains(&name));
                 }
@@ -68,10 +68,10 @@ fn containers_are_reached_from_every_host() {
     remote.ok(&["stop", "web2"]);
     assert!(
         remote.ok(&["logs", "web2"]).contains("asked"),
-        "it ended by itself"
+        "the container exited gracefully"
     );
-    // Docker's client asks for whole seconds.
-    until("the event of its stop", TIMEOUT, || {
+    // Poll, because the Docker CLI sends the time range in whole seconds.
+    until("the stop event", TIMEOUT, || {
         let args = [
             "events",
             "--since",
@@ -115,7 +115,7 @@ fn container_names_are_unique_at_the_cluster_socket() {
     }
     one.ok(&["rename", "other", "free"]);
     other.ok(&["rm", "-f", "free"]);
-    // A host's own socket goes on as before. Others know that one by its host's name.
+    // A host's local socket still allows the duplicate name. Other hosts see that container as `NAME.HOST`.
     sleeper(&hosts.docker(1)[0], "web").ok();
     until("both names", TIMEOUT, || {
         let names = one.ok(&["ps", "--format", "{{.Names}}"]);
@@ -128,7 +128,7 @@ fn container_names_are_unique_at_the_cluster_socket() {
         ("host0", "host1")
     );
     assert_eq!(host(other, "web"), "host1");
-    // What shares a network is on one host, whoever is asked.
+    // Containers that share a network are placed on the same host, whichever host receives the request.
     hosts.docker(0)[0].ok(&["network", "create", "project"]);
     other.ok(&[
         "run",
@@ -184,7 +184,7 @@ fn every_host_serves_the_cluster_keyspace() {
             );
         }
     }
-    // Services of another host are found where it is reached.
+    // A service on another host is registered with that host's address and published port.
     hosts.docker(3)[0].ok(&[
         "run", "-d", "--name", "web", "-p", "8000:80", "app", "sleep", "1000",
     ]);
@@ -196,7 +196,7 @@ fn active_cluster_socket_keeps_connections_to_other_hosts_open() {
     need_root();
     let hosts = Hosts::start(&berth(), 2);
     hosts.join_all();
-    // The kernel's line of a connection has the other side's address and port, then its state: port 2377, established.
+    // In `/proc/net/tcp`, `:0949 01` means remote port 2377, state ESTABLISHED.
     let is_connected = || {
         let lines = hosts
             .lan
@@ -204,7 +204,7 @@ fn active_cluster_socket_keeps_connections_to_other_hosts_open() {
         lines.unwrap().contains(":0949 01 ")
     };
     assert!(!is_connected());
-    // This host answers it alone.
+    // `docker version` is handled locally, without contacting the other host.
     hosts.cluster(0)[0].ok(&["version"]);
     until("a connection with the other host", TIMEOUT, || {
         is_connected().then_some(())

@@ -1,4 +1,4 @@
-//! The edges between crates, read from `cargo metadata` and compared with the one list that is allowed.
+//! Checks the dependencies between crates, read from `cargo metadata`, against an allowlist.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::{expect_none, read, root};
 
-/// Which crates of ours each crate of ours may name; every crate must stand here.
+/// The workspace crates that each workspace crate may depend on. Every crate must be listed.
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("berth-wire", &[]),
     ("berth-tls", &["berth-wire"]),
@@ -141,7 +141,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("xtask", &[]),
 ];
 
-/// Crates that may be named only by the crates listed with them.
+/// Third-party crates that only the listed workspace crates may depend on.
 const RESTRICTED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("raft", &["berth-replica"]),
     ("sled", &["berth-node", "berth-engine"]),
@@ -168,7 +168,7 @@ const RESTRICTED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("axum", &["berth-node", "berth-docker-api", "berth-cluster"]),
 ];
 
-/// The pure crates: each has a `clippy.toml` of its own with the bans.
+/// The pure crates, each with its own `clippy.toml` that bans I/O, clocks and threads.
 const PURE_CRATES: &[&str] = &[
     "client/wire",
     "client/compose",
@@ -220,11 +220,11 @@ fn workspace_dependencies_match_the_allowlist() {
     let mut violations = Vec::new();
     for (package, deps) in &packages {
         let Some((_, allowed)) = ALLOWED_DEPENDENCIES.iter().find(|(name, _)| name == package) else {
-            violations.push(format!("{package} has no line in the list of edges"));
+            violations.push(format!("{package} is missing from the dependency allowlist"));
             continue;
         };
         for (dep, is_dev) in deps {
-            // The black-box suites hang on the product package as development dependencies.
+            // The black-box test suites use these crates as dev-dependencies of the `berth` package.
             let is_test_dependency = package == "berth"
                 && *is_dev
                 && ["berth-checker", "berth-etcd3", "berth-harness"].contains(&dep.as_str());
@@ -239,7 +239,7 @@ fn workspace_dependencies_match_the_allowlist() {
             }
         }
     }
-    expect_none("crate edges", &violations);
+    expect_none("forbidden crate dependencies", &violations);
 }
 
 #[test]
@@ -256,7 +256,7 @@ fn restricted_third_party_crates_are_used_only_where_allowed() {
             }
         }
     }
-    expect_none("outside crates", &violations);
+    expect_none("restricted third-party crates", &violations);
 }
 
 #[test]

@@ -1,11 +1,11 @@
-//! Rules for the pages that people read.
+//! Lint checks for the Markdown documentation.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use crate::{expect_none, files, read, root};
 
-/// Longest line of a page, in characters. Tables, code and what has no space to break at may be longer.
+/// Maximum Markdown line length in characters. Tables, code blocks and lines without spaces are exempt.
 const MAX_LINE_LENGTH: usize = 100;
 
 fn markdown_files() -> Vec<PathBuf> {
@@ -59,10 +59,10 @@ fn markdown_links_resolve() {
         }
     }
     assert!(links > 20, "only {links} links were found");
-    expect_none("links that lead nowhere", &violations);
+    expect_none("broken links", &violations);
 }
 
-/// Whether a page has a heading with this anchor: in lower case, with dashes for spaces and without other signs.
+/// Whether a page has a heading with this anchor (lower case, dashes for spaces, punctuation removed).
 fn has_heading(page: &Path, anchor: &str) -> bool {
     read(page)
         .lines()
@@ -96,7 +96,7 @@ fn paths_in_architecture_doc_exist() {
         path_count > 20,
         "docs/ARCHITECTURE.md names only {path_count} files"
     );
-    expect_none("docs/ARCHITECTURE.md names files that are not there", &violations);
+    expect_none("docs/ARCHITECTURE.md names files that do not exist", &violations);
 }
 
 /// The names of all test functions.
@@ -121,7 +121,7 @@ fn test_names() -> BTreeSet<String> {
 fn security_model_claims_reference_existing_tests() {
     let page = read(Path::new("docs/SECURITY-MODEL.md")).replace('\n', " ");
     let table = read(Path::new("tests/tidy/security-model.txt"));
-    assert!(table.lines().count() > 50, "the table is missing or cut short");
+    assert!(table.lines().count() > 50, "the table is missing or truncated");
     let existing_tests = test_names();
     let mut violations = Vec::new();
     for line in table.lines().filter(|line| !line.starts_with('#')) {

@@ -1,14 +1,14 @@
-//! Inside a crate: who may know whom. Read from the paths that begin with `crate::`, tests not counted.
+//! Layering rules for the modules within a crate, checked from `crate::` paths in non-test code.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use crate::{expect_none, files, read};
 
-/// The levels of the engine, from below. Each knows itself and what is below it.
+/// The engine's layers, lowest first. Each may depend only on itself and lower layers.
 const ENGINE_LAYERS: [&str; 4] = ["model", "host", "service", "builder"];
 
-/// Crates whose modules know each other in one direction only, and how many names make a module there.
+/// Crates whose module graph must be acyclic, with the number of path segments that identify a module.
 const ACYCLIC_CRATES: [(&str, usize); 6] = [
     ("client/cli", 1),
     ("runtime/cluster/src", 1),
@@ -18,10 +18,10 @@ const ACYCLIC_CRATES: [(&str, usize); 6] = [
     ("server/node/src", 1),
 ];
 
-/// The modules that each module names.
+/// Maps each module to the modules that it references.
 type ModuleGraph = BTreeMap<String, BTreeSet<String>>;
 
-/// The first names of every path behind `crate::`, lists taken apart.
+/// The first `depth` segments of every `crate::` path, with `{a, b}` groups expanded.
 fn referenced_modules(text: &str, depth: usize) -> Vec<String> {
     let mut modules = Vec::new();
     for rest in text.split("crate::").skip(1) {
@@ -86,9 +86,9 @@ fn engine_layers_depend_only_on_lower_layers() {
     let mut violations = Vec::new();
     for (module, deps) in module_graph("runtime/engine/src", 2) {
         let above = deps.into_iter().filter(|dep| rank(dep) > rank(&module));
-        violations.extend(above.map(|dep| format!("{module} names {dep}")));
+        violations.extend(above.map(|dep| format!("{module} depends on {dep}")));
     }
-    expect_none("modules that know a level above theirs", &violations);
+    expect_none("modules that depend on a higher layer", &violations);
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn modules_have_no_dependency_cycles() {
     let mut violations = Vec::new();
     for (dir, depth) in ACYCLIC_CRATES {
         let mut remaining = module_graph(dir, depth);
-        // Whoever knows nobody that is left is in no circle, nor is whoever knows only such.
+        // Repeatedly remove modules with no remaining dependencies; the rest are in a cycle or depend on one.
         loop {
             let leaves: BTreeSet<String> = remaining
                 .iter()
@@ -114,13 +114,13 @@ fn modules_have_no_dependency_cycles() {
                 .filter(|dep| remaining.contains_key(*dep))
                 .map(String::as_str)
                 .collect();
-            violations.push(format!("{dir}: {module} knows {}", deps.join(", ")));
+            violations.push(format!("{dir}: {module} depends on {}", deps.join(", ")));
         }
     }
-    expect_none("modules in a circle, or above one", &violations);
+    expect_none("modules that are in a cycle or depend on one", &violations);
 }
 
-/// Files of the command line that may name the crates of servers, besides those that start them: the hidden modes, and settings.
+/// CLI files outside `daemon` that may reference the server crates, for hidden modes and settings.
 const MAY_USE_SERVER_CRATES: [&str; 4] = ["main.rs", "discover.rs", "args/servers.rs", "args/v3.rs"];
 
 #[test]
@@ -147,6 +147,6 @@ fn only_daemons_start_servers() {
             violations.push(path.display().to_string());
         }
     }
-    assert!(daemons > 0, "client/cli/daemon names no server");
-    expect_none("servers known outside of client/cli/daemon", &violations);
+    assert!(daemons > 0, "client/cli/daemon uses no server crate");
+    expect_none("server crates used outside of client/cli/daemon", &violations);
 }

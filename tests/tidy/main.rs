@@ -1,5 +1,5 @@
-//! The house rules that a machine can see, stated as tests.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on says so by a panic")]
+//! Repository conventions that can be checked automatically, written as tests.
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod crate_dependencies;
 mod documents;
@@ -9,7 +9,7 @@ mod sources;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The repository's root folder.
+/// The repository's root directory.
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
@@ -56,7 +56,7 @@ fn read(path: &Path) -> String {
     std::fs::read_to_string(root().join(path)).unwrap_or_default()
 }
 
-/// Fails with every finding at once, so that one run shows the whole list.
+/// Fails with all violations at once, so that one run shows the whole list.
 fn expect_none(rule: &str, violations: &[String]) {
     assert!(violations.is_empty(), "{rule}:\n  {}", violations.join("\n  "));
 }

@@ -1,10 +1,10 @@
-//! Rules for the text of source files.
+//! Lint checks for source files.
 
 use std::path::{Path, PathBuf};
 
 use crate::{expect_none, files, read, root};
 
-/// Longest source file, tests not counted.
+/// Maximum number of lines in a source file, excluding tests.
 const MAX_FILE_LINES: usize = 800;
 
 fn rust_files() -> Vec<PathBuf> {
@@ -18,7 +18,7 @@ fn is_test(path: &Path) -> bool {
     path.components().any(|part| part.as_os_str() == "tests") || path.ends_with("tests.rs")
 }
 
-/// The file without its `#[cfg(test)]` tail.
+/// Counts the lines before the file's `#[cfg(test)]` section.
 fn non_test_lines(text: &str) -> usize {
     text.lines()
         .take_while(|line| line.trim() != "#[cfg(test)]")
@@ -32,10 +32,7 @@ fn every_source_file_has_a_module_doc_comment() {
         .filter(|path| !read(path).starts_with("//! "))
         .map(|path| path.display().to_string())
         .collect();
-    expect_none(
-        "these files do not begin with a line that says what they are for",
-        &violations,
-    );
+    expect_none("these files do not start with a module doc comment", &violations);
 }
 
 #[test]
@@ -68,7 +65,7 @@ fn no_file_has_a_generic_name() {
         })
         .map(|path| path.display().to_string())
         .collect();
-    expect_none("these names say nothing", &violations);
+    expect_none("these file names are too generic", &violations);
 }
 
 #[test]
@@ -110,7 +107,7 @@ fn every_crate_forbids_unsafe_code() {
 #[test]
 fn no_todo_markers_or_machine_specific_paths() {
     let marks = ["todo!(", "unimplemented!(", "FIXME", "XXX", "#[ignore]", "dbg!("];
-    // Where this very checkout is, by paths into it: its bare name may be a word of ours.
+    // Match absolute paths into this checkout, not its bare path, which may also occur as ordinary text.
     let checkout_paths = ["client", "server", "runtime", "tests", "docs", "target"];
     let checkout_paths = checkout_paths.map(|dir| root().join(dir).display().to_string());
     let marks: Vec<&str> = marks
@@ -128,7 +125,10 @@ fn no_todo_markers_or_machine_specific_paths() {
             }
         }
     }
-    expect_none("unfinished marks and paths of one machine", &violations);
+    expect_none(
+        "markers of unfinished work and machine-specific paths",
+        &violations,
+    );
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn tests_wait_for_conditions_and_never_sleep() {
         .iter()
         .filter(|path| path.starts_with("tests") && !path.starts_with("tests/tidy"))
     {
-        // The harness polls with a deadline in one place, and the runner is no test.
+        // Exempt the harness's polling loop and the test runner.
         if path.ends_with("harness/src/wait.rs") || path.starts_with("tests/xtask") {
             continue;
         }
@@ -151,7 +151,7 @@ fn tests_wait_for_conditions_and_never_sleep() {
     expect_none("sleeps in tests", &violations);
 }
 
-/// Nothing runs the examples in comments, so none may look as if it were tested.
+/// Doctests are not run, so code blocks in doc comments must be marked `text` to avoid looking tested.
 #[test]
 fn doc_comment_code_blocks_are_marked_as_text() {
     let mut violations = Vec::new();
@@ -186,10 +186,10 @@ fn raft_rs_is_driven_in_one_file() {
         })
         .map(|path| path.display().to_string())
         .collect();
-    expect_none("RawNode named outside server/replica/src/ready.rs", &violations);
+    expect_none("RawNode used outside server/replica/src/ready.rs", &violations);
 }
 
-/// `Cargo.toml` turns debug assertions off for some crates, where one would silently check nothing.
+/// `Cargo.toml` disables debug assertions for some crates, where a `debug_assert!` would silently check nothing.
 #[test]
 fn no_debug_assertions_in_crates_that_disable_them() {
     let manifest = read(Path::new("Cargo.toml"));

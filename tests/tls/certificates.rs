@@ -1,4 +1,4 @@
-//! `berth cert`: a working set, each in one command.
+//! Tests of `berth cert`, which creates each certificate of a working TLS setup with one command.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -57,7 +57,7 @@ fn generated_certificates_form_a_working_tls_setup() {
         "1",
     ]);
     assert_eq!(got.ok(), "1");
-    // A member's certificate lets in at the members' port, and only there.
+    // A peer certificate is accepted on the peer port only.
     let cert_args = |name: &str| {
         [
             "--cert".to_owned(),
@@ -91,8 +91,8 @@ fn existing_files_are_never_overwritten() {
     };
     let before = all();
     for (args, expected_error) in [
-        (&["client"][..], "client-key.pem is there already"),
-        (&["ca"], "ca-key.pem is there already"),
+        (&["client"][..], "client-key.pem already exists"),
+        (&["ca"], "ca-key.pem already exists"),
         (&["server", "--name", "ca"], "--name \"ca\""),
         (&["server", "--name", "../x"], "--name \"../x\""),
         (&["peer", "--hosts", "é"], "--hosts"),
@@ -103,7 +103,7 @@ fn existing_files_are_never_overwritten() {
             "{args:?}: {refused:?}"
         );
     }
-    // Half of a pair is not made.
+    // If only the certificate file exists, its key is not created either.
     fs::write(dir.join("half.pem"), "").unwrap();
     assert_eq!(cert(&dir, &["client", "--name", "half"]).code, 1);
     fs::remove_file(dir.join("half.pem")).unwrap();
@@ -141,9 +141,9 @@ fn expiring_certificate_is_reported_in_log_and_metrics() {
     let log = member.log();
     let warnings: Vec<&str> = log
         .lines()
-        .filter(|line| line.contains("the certificate ends soon"))
+        .filter(|line| line.contains("the certificate expires soon"))
         .collect();
-    // Whole days: the tenth counts within the second in which the certificate was made.
+    // Days are rounded down, so the log shows 10 only in the second in which the certificate was created.
     let is_right = |line: &str| {
         let days = ["days=9", "days=10"].iter().any(|days| line.contains(days));
         days && line.contains("port=\"clients\"")

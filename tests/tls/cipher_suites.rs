@@ -1,4 +1,4 @@
-//! `--cipher-suites` and the versions of TLS: what openssl and curl can agree on with each port.
+//! `--cipher-suites` and the TLS version flags: what openssl and curl can negotiate on each port.
 
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};
@@ -8,7 +8,7 @@ use berth_harness::{Scratch, run};
 use crate::member::{Member, TIMEOUT, curl, flags, free_address, status};
 use crate::test_ca::{CertPair, TestCa};
 
-/// The suite of an ECDSA certificate that the tests choose, and another one, by the names of IANA and of OpenSSL.
+/// The ECDSA cipher suite that the tests enable, as (IANA name, OpenSSL name), and another that stays disabled.
 const ENABLED_SUITE: (&str, &str) = (
     "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384",
     "ECDHE-ECDSA-AES256-GCM-SHA384",
@@ -33,7 +33,7 @@ impl Fixture {
         }
     }
 
-    /// Both ports over TLS, with more words.
+    /// Flags that enable TLS on both ports, followed by `extra_args`.
     fn tls_args(&self, extra_args: &[&str]) -> Vec<String> {
         let mut args = flags(&[
             ("cert-file", &self.good.cert),
@@ -46,7 +46,7 @@ impl Fixture {
         args
     }
 
-    /// What a client that may speak only this comes to: `VERSION SUITE`, or nothing.
+    /// Connects with `openssl s_client` and returns the negotiated `VERSION SUITE`, or an empty string on failure.
     fn negotiate(&self, address: SocketAddr, args: &[&str]) -> String {
         let mut command = Command::new("openssl");
         command
@@ -71,7 +71,7 @@ impl Fixture {
     }
 }
 
-/// What a client offers, and what is agreed on.
+/// The client's openssl flags and the expected negotiation result.
 type Case<'a> = (&'a [&'a str], &'a str);
 
 fn check(extra_args: &[&str], cases: &[Case<'_>]) {
@@ -97,7 +97,7 @@ fn configured_suites_replace_the_defaults_of_their_tls_version() {
             (&["-tls1_2"], &chosen),
             (&["-tls1_2", "-cipher", ENABLED_SUITE.1], &chosen),
             (&["-tls1_2", "-cipher", DISABLED_SUITE], ""),
-            // As in etcd, those of TLS 1.3 stay.
+            // As in etcd, the TLS 1.3 suites stay enabled.
             (
                 &["-tls1_3", "-ciphersuites", "TLS_CHACHA20_POLY1305_SHA256"],
                 "TLSv1.3 TLS_CHACHA20_POLY1305_SHA256",
@@ -157,7 +157,7 @@ fn cipher_suites_apply_to_clients_and_peers() {
         );
         assert_eq!(status(&response), expected, "{ciphers}: {response:?}");
     }
-    // Two members that have nothing in common do not form a cluster; two that do form one.
+    // Two members form a cluster only if they share a cipher suite.
     for (suites, forms) in [
         (["TLS_AES_256_GCM_SHA384", "TLS_AES_128_GCM_SHA256"], false),
         (["TLS_AES_256_GCM_SHA384", ENABLED_SUITE.0], true),
@@ -201,16 +201,19 @@ fn unusable_cipher_and_version_flags_are_rejected() {
     for (extra_args, expected_error) in [
         (
             &["--cipher-suites", "nonsense"][..],
-            "--cipher-suites: \"nonsense\" is no cipher suite",
+            "--cipher-suites: \"nonsense\" is not a known cipher suite",
         ),
-        (&["--cipher-suites", ENABLED_SUITE.1], "is no cipher suite"),
+        (
+            &["--cipher-suites", ENABLED_SUITE.1],
+            "is not a known cipher suite",
+        ),
         (
             &["--cipher-suites", "TLS_RSA_WITH_AES_128_CBC_SHA"],
-            "--cipher-suites: none of them is spoken",
+            "--cipher-suites: none of them is supported",
         ),
         (
             &["--cipher-suites", ENABLED_SUITE.0, "--tls-min-version", "TLS1.3"],
-            "--cipher-suites: none of them is spoken",
+            "--cipher-suites: none of them is supported",
         ),
         (
             &[

@@ -1,4 +1,4 @@
-//! Who is let in at the two ports, by the certificate that is shown.
+//! Client certificate authentication on the client and peer ports.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use berth_harness::{Scratch, until};
 use crate::member::{Member, TIMEOUT, curl, flags, status};
 use crate::test_ca::{CertPair, CertUsage, EXPIRED, NOT_YET_VALID, TestCa, VALID};
 
-/// A caller that is refused: what it is, what it shows, more words for curl, and the alert that it gets.
+/// A client that must be rejected: description, certificate, extra curl arguments and expected TLS alert.
 type RejectedClient = (
     &'static str,
     Option<CertPair>,
@@ -15,7 +15,7 @@ type RejectedClient = (
     &'static str,
 );
 
-/// TLS 1.1 and no later; the library has to be talked into it.
+/// curl flags for TLS 1.1 at most; OpenSSL allows that only at security level 0.
 const TLS11: &[&str] = &["--tlsv1.0", "--tls-max", "1.1", "--ciphers", "DEFAULT@SECLEVEL=0"];
 const TLS12: &[&str] = &["--tls-max", "1.2"];
 
@@ -96,7 +96,7 @@ impl Fixture {
         self.scratch.path().join(name)
     }
 
-    /// Everybody of the table is refused, and the good one is let in before and after.
+    /// Checks that every invalid client is rejected, and that the valid one is accepted before and after.
     fn check(&self, url: &str, accepted_status: &str) {
         let ca = &self.test_ca.pem;
         let good = || {
@@ -104,7 +104,7 @@ impl Fixture {
             assert_eq!(
                 status(&response),
                 accepted_status,
-                "the good one at {url}: {response:?}"
+                "the valid client at {url}: {response:?}"
             );
         };
         good();
@@ -119,7 +119,7 @@ impl Fixture {
             );
         }
         let tls12 = curl(ca, Some(&self.good), &[TLS12, &[url][..]].concat());
-        assert_eq!(status(&tls12), accepted_status, "TLS 1.2 is good enough");
+        assert_eq!(status(&tls12), accepted_status, "TLS 1.2 is accepted");
         good();
     }
 }
@@ -165,10 +165,10 @@ fn peer_port_verifies_client_certificates() {
         .sign("elsewhere", "alice", &["10.9.9.9"], CertUsage::Both, VALID);
     let flags = port_flags("peer-", "peer-crl-file", &fixture, Some("alice"));
     let member = Member::start(&fixture.scratch, "m0", &flags);
-    // Whoever is let in hears that this is no port for HTTP.
+    // An accepted client gets 501, because the peer port does not serve HTTP.
     fixture.check(&member.peer_url(), "501");
-    // Of many refusals in a second not all are logged.
-    until("a word about a SAN mismatch", TIMEOUT, || {
+    // Retry, because the logging of rejected connections is rate-limited.
+    until("a log line about a SAN mismatch", TIMEOUT, || {
         let response = curl(&fixture.test_ca.pem, Some(&wrong_san), &[&member.peer_url()]);
         assert_eq!(status(&response), "000", "SAN mismatch: {response:?}");
         let is_logged = member.log().contains("its certificate is not for 127.0.0.1");
@@ -179,7 +179,7 @@ fn peer_port_verifies_client_certificates() {
     flags.push("--peer-skip-client-san-verification".to_owned());
     let member = Member::start(&fixture.scratch, "m1", &flags);
     let response = curl(&fixture.test_ca.pem, Some(&wrong_san), &[&member.peer_url()]);
-    assert_eq!(status(&response), "501", "not looked at: {response:?}");
+    assert_eq!(status(&response), "501", "SAN check skipped: {response:?}");
 }
 
 #[test]

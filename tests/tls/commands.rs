@@ -1,4 +1,4 @@
-//! The usual clients with certificates: etcdctl, and berth's own commands under both names.
+//! Common clients with TLS certificates: etcdctl, and the berth CLI invoked as both `berth` and `etcdctl`.
 
 use std::process::Command;
 
@@ -15,7 +15,7 @@ struct Fixture {
     member: Member,
 }
 
-/// A store that demands certificates.
+/// Starts a store that requires client certificates.
 fn fixture() -> Fixture {
     let scratch = Scratch::new();
     let test_ca = TestCa::new(scratch.path(), "ca");
@@ -41,7 +41,7 @@ impl Fixture {
         [&self.test_ca.pem, &self.client.cert, &self.client.key].map(|path| path.display().to_string())
     }
 
-    /// A program with etcdctl's flags in front.
+    /// Runs `program` with etcdctl's endpoint and TLS flags before `args`.
     fn etcdctl(&self, program: &std::path::Path, files: &[&str], args: &[&str]) -> CommandOutput {
         let mut command = Command::new(program);
         command
@@ -215,7 +215,7 @@ fn large_responses_arrive_complete_over_tls() {
         command.args(["-XPUT", "--data", &body, &url(index)]);
         assert_eq!(run(&mut command, TIMEOUT).ok(), "201");
     }
-    // One connection, several answers, one of them far beyond what a socket takes at once.
+    // Several responses on one connection, one of them far larger than the socket buffer.
     let mut command = Command::new("curl");
     command.args(["-sS"]).args(tls_flags).args([
         &url(0),

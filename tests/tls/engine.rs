@@ -1,4 +1,4 @@
-//! Containers that are registered in a store over TLS.
+//! Registering containers in a store over TLS.
 
 use std::path::Path;
 
@@ -61,7 +61,7 @@ fn engine_registers_in_a_store_that_requires_client_certificates() {
     engine.leftovers().expect_none();
 }
 
-/// A `berth dev` with names of its own. Dropping it takes its containers down.
+/// A `berth dev` process with its own bridge, table and cgroup. Dropping it stops its containers.
 struct DevProcess {
     process: Process,
     leftovers: Box<dyn Fn() -> Leftovers>,
@@ -113,9 +113,9 @@ fn dev_registers_in_its_own_store_over_tls() {
     args.push("--client-cert-auth".to_owned());
     let client = free_address().to_string();
     let mut dev = DevProcess::start(&berth(), &scratch, &client, &args);
-    until("both halves", TIMEOUT, || {
+    until("the store and the engine to be ready", TIMEOUT, || {
         let output = dev.process.output();
-        assert!(dev.process.exit_status().is_none(), "dev ended:\n{output}");
+        assert!(dev.process.exit_status().is_none(), "dev exited:\n{output}");
         (output.contains("store ready") && output.contains("engine ready")).then_some(())
     });
     let docker = docker(&scratch, &scratch.join("berth.sock"));

@@ -1,4 +1,4 @@
-//! Certificates of an engine's TCP port that change under it, and clients that are revoked.
+//! Hot reload of the certificates and the CRL on an engine's TCP port.
 
 use std::fs;
 use std::path::Path;
@@ -13,7 +13,7 @@ use crate::test_ca::{CertPair, EXPIRED, TestCa, VALID};
 struct TlsEngine {
     engine: Engine,
     docker: DockerCli,
-    /// `https://HOST:PORT`.
+    /// The engine's base URL, `https://HOST:PORT`.
     url: String,
 }
 
@@ -47,7 +47,7 @@ impl TlsEngine {
         Self { engine, docker, url }
     }
 
-    /// The status of an answer, 000 for none.
+    /// The HTTP status of a ping, or 000 if there was no response.
     fn ping_status(&self, ca: &TestCa, client_cert: &CertPair) -> String {
         status(&curl(
             &ca.pem,
@@ -63,7 +63,7 @@ fn certificates_reload_without_closing_connections() {
     check_certificate_reload(false);
 }
 
-/// The front cannot open a file: the engine gives it what is in them.
+/// With `--privilege-split`, the unprivileged API process cannot open files, so the engine sends it their contents.
 #[test]
 fn certificates_reload_with_privilege_split() {
     check_certificate_reload(true);
@@ -101,7 +101,7 @@ fn check_certificate_reload(privilege_split: bool) {
     expect_event("first");
     assert_eq!(fixture.ping_status(&old, &alice), "200");
     old.revoke(&crl, &[&alice]);
-    until("the refusal", TIMEOUT, || {
+    until("the revoked client to be rejected", TIMEOUT, || {
         (fixture.ping_status(&old, &alice) == "000").then_some(())
     });
     assert_eq!(fixture.ping_status(&old, &bob), "200");
@@ -113,26 +113,23 @@ fn check_certificate_reload(privilege_split: bool) {
     assert_eq!(
         fixture.ping_status(&old, &bob),
         "000",
-        "the certificate is another authority's now"
+        "the server certificate is now from another CA"
     );
-    // What is broken changes nothing, and is told once.
+    // An invalid CRL is ignored and logged once.
     fs::write(&crl, "no list").unwrap();
-    until("a word about it", TIMEOUT, || {
+    until("the reload error in the log", TIMEOUT, || {
         assert_eq!(fixture.ping_status(&new, &bob), "200");
         fixture
             .engine
             .log()
-            .contains("going on with the old ones")
+            .contains("keeping the old ones")
             .then_some(())
     });
     assert_eq!(fixture.ping_status(&new, &alice), "000", "still revoked");
-    assert_eq!(
-        fixture.engine.log().matches("going on with the old ones").count(),
-        1
-    );
-    // What is mended counts again.
+    assert_eq!(fixture.engine.log().matches("keeping the old ones").count(), 1);
+    // The CRL is reloaded once it is valid again.
     old.revoke(&crl, &[&bob]);
-    until("the mended list", TIMEOUT, || {
+    until("the fixed CRL to take effect", TIMEOUT, || {
         (fixture.ping_status(&new, &bob) == "000" && fixture.ping_status(&new, &alice) == "200").then_some(())
     });
     expect_event("third");
@@ -197,7 +194,7 @@ fn clients_are_accepted_only_with_a_current_crl_from_their_ca() {
     let (crl, temp_path) = (scratch.join("crl.der"), scratch.join("crl.fresh"));
     fs::write(&crl, own.crl(&[], EXPIRED).der()).unwrap();
     let mut fixture = TlsEngine::start(&scratch, &own, &server_cert, &crl, false);
-    assert_eq!(fixture.ping_status(&own, &bob), "000", "the list has expired");
+    assert_eq!(fixture.ping_status(&own, &bob), "000", "the CRL has expired");
     for (list, expected) in [(own.crl(&[&alice], VALID), "200"), (other.crl(&[], VALID), "000")] {
         fs::write(&temp_path, list.der()).unwrap();
         fs::rename(&temp_path, &crl).unwrap();

@@ -1,4 +1,4 @@
-//! What contradicts itself is refused by name, before any port is bound.
+//! Conflicting TLS flags are rejected, naming the flag, before any port is bound.
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -8,7 +8,7 @@ use berth_harness::Scratch;
 use crate::member::{Member, free_address};
 use crate::test_ca::TestCa;
 
-/// Words, and what is said about them.
+/// Invalid flag combinations and their expected errors.
 fn cases(test_ca: &TestCa) -> Vec<(String, &'static str)> {
     let pair = test_ca.issue_valid("good", "a");
     let other = test_ca.issue_valid("other", "b");
@@ -54,7 +54,7 @@ fn cases(test_ca: &TestCa) -> Vec<(String, &'static str)> {
             format!(
                 "{peer_flags} --peer-ca-file={ca} --peer-cert-allowed-cn=a --peer-cert-allowed-hostname=a"
             ),
-            "--peer-cert-allowed-cn: not together with --peer-cert-allowed-hostname",
+            "--peer-cert-allowed-cn: cannot be used with --peer-cert-allowed-hostname",
         ),
         (
             format!("--cert-file={missing_file} --key-file={key}"),
@@ -79,7 +79,7 @@ fn cases(test_ca: &TestCa) -> Vec<(String, &'static str)> {
     ]
 }
 
-/// The listening addresses are in use: who tries to bind them says so, and not what the test looks for.
+/// The listen address is already in use, so binding before validating the flags would produce a different error.
 #[test]
 fn conflicting_flags_are_named_in_the_error() {
     let scratch = Scratch::new();
@@ -134,7 +134,7 @@ fn schemes_choose_tls_for_each_address() {
                 .contains("--cert-file: needed, since the addresses"),
         "{missing_cert:?}"
     );
-    // One of each.
+    // Listen on one HTTP and one HTTPS address.
     let (plain, secure) = (free_address(), free_address());
     let mut command = crate::berth().command(&["store", "--listen-peer", "127.0.0.1:0"]);
     command

@@ -1,4 +1,4 @@
-//! A gateway with TLS towards its clients and towards the members; and forming a cluster by a discovery service over https.
+//! A gateway with TLS on both its client and member sides, and cluster bootstrap through an HTTPS discovery service.
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -9,7 +9,7 @@ use crate::berth;
 use crate::member::{Member, TIMEOUT, curl, flags, free_address, status};
 use crate::test_ca::{CertPair, TestCa};
 
-/// A gateway. Dropping it kills it.
+/// A gateway process, killed on drop.
 struct Gateway {
     address: SocketAddr,
     process: Process,
@@ -44,7 +44,7 @@ impl Gateway {
     }
 }
 
-/// What a gateway is called with, and shows the members.
+/// A member, plus the CAs and certificates for both sides of a gateway.
 struct Fixture {
     scratch: Scratch,
     client_ca: TestCa,
@@ -54,7 +54,7 @@ struct Fixture {
     member: Member,
 }
 
-/// A member that demands certificates of one authority, for a gateway whose clients have certificates of another one.
+/// Starts a member that requires client certificates from one CA; the gateway's own clients use another CA.
 fn fixture() -> Fixture {
     let scratch = Scratch::new();
     let client_ca = TestCa::new(scratch.path(), "clients");
@@ -105,14 +105,14 @@ fn gateway_uses_separate_mutual_tls_on_each_side() {
         &[&fixture.member.url("/v2/keys/k")],
     );
     assert!(read.stdout.contains("\"value\":\"1\""), "{}", read.stdout);
-    // A client of the members, and one without a certificate, are no clients of the gateway.
+    // The gateway rejects clients with no certificate or with one from the members' CA.
     for client_cert in [None, Some(&fixture.gateway_cert)] {
         let refused = curl(&fixture.client_ca.pem, client_cert, &[&key]);
         assert_eq!(status(&refused), "000", "{}", refused.stdout);
     }
     let plain = format!("http://{}/v2/keys/k", gateway.address);
     assert_eq!(status(&curl(&fixture.client_ca.pem, None, &[&plain])), "400");
-    // A watch goes through both.
+    // A watch works across both TLS connections.
     let watch = gateway.url("/v2/keys/k?wait=true&waitIndex=1");
     let event = curl(&fixture.client_ca.pem, Some(&fixture.alice), &[&watch]);
     assert!(event.stdout.contains("\"value\":\"1\""), "{}", event.stdout);
@@ -133,14 +133,14 @@ fn gateway_returns_502_when_tls_to_the_member_fails() {
         );
         (status(&response).to_owned(), gateway.process.output())
     };
-    // Another authority is believed than the member's.
+    // The gateway does not trust the member's CA.
     let (code, log) = request_via_gateway(&flags(&[("store-ca-file", &fixture.client_ca.pem)]));
     assert_eq!(code, "502", "{log}");
     assert!(log.contains("UnknownIssuer"), "{log}");
-    // The member demands a certificate, and gets none.
+    // The member requires a client certificate, and the gateway has none.
     let (code, _) = request_via_gateway(&flags(&[("store-ca-file", &fixture.member_ca.pem)]));
     assert_eq!(code, "502");
-    // With one, it answers.
+    // With a client certificate, the request succeeds.
     let (code, _) = request_via_gateway(&flags(&[
         ("store-ca-file", &fixture.member_ca.pem),
         ("store-cert-file", &fixture.gateway_cert.cert),
@@ -165,7 +165,7 @@ fn gateway_reloads_its_client_certificate_without_a_restart() {
     let get_status = || status(&curl(&fixture.client_ca.pem, None, &[&target])).to_owned();
     assert_eq!(get_status(), "502");
     fixture.gateway_cert.replace(&client_cert);
-    until("an answer with the new certificate", TIMEOUT, || {
+    until("a response with the new certificate", TIMEOUT, || {
         (get_status() == "200").then_some(())
     });
 }
@@ -279,7 +279,7 @@ fn a_cluster_forms_by_a_discovery_service_over_https() {
         );
         (response.stdout.matches("peerURLs").count() == 2 && status(&response) == "200").then_some(())
     });
-    // A service that nobody vouches for is not spoken to.
+    // A discovery service with an untrusted certificate is rejected.
     let other = TestCa::new(scratch.path(), "other");
     let mut command = berth().command(&["store", "--name", "c", "--discovery", &directory]);
     command
@@ -289,7 +289,7 @@ fn a_cluster_forms_by_a_discovery_service_over_https() {
         .args(["--listen-peer", &free_address().to_string()])
         .env("SSL_CERT_FILE", &other.pem);
     let stranger = Process::start(&mut command, &scratch.join("c.log"));
-    until("a word about the service's certificate", TIMEOUT, || {
+    until("a log line about the service's certificate", TIMEOUT, || {
         stranger.output().contains("UnknownIssuer").then_some(())
     });
 }

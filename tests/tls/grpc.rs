@@ -1,4 +1,5 @@
-//! gRPC and HTTP/1.1 share the port for clients by ALPN, and a certificate's name is that of a user in the v3 API too.
+//! gRPC and HTTP/1.1 share the client port through ALPN, and a client certificate's CN identifies the user in
+//! the v3 API too.
 
 use std::process::Command;
 
@@ -7,7 +8,7 @@ use berth_harness::{CommandOutput, Scratch, run};
 use crate::member::{Member, TIMEOUT, curl, flags, status};
 use crate::test_ca::{CertPair, CertUsage, TestCa, VALID};
 
-/// A member that lets in only those with a certificate of its authority.
+/// Starts a member that requires client certificates from the given CA.
 fn start_with_client_auth(scratch: &Scratch, test_ca: &TestCa) -> Member {
     let server = test_ca.issue_valid("server", "server");
     let mut args = flags(&[
@@ -60,7 +61,7 @@ fn alpn_selects_http2_for_grpc_and_http1_when_both_are_offered() {
         refused.assert_fails("deadline exceeded");
     }
 
-    // gRPC's C library refuses a server that does not name the protocol.
+    // The gRPC C library rejects a server that does not negotiate ALPN.
     let script = "import sys, etcd3; \
                   print(etcd3.client('127.0.0.1', *sys.argv[1:], timeout=30).get('k')[0].decode())";
     let mut python = Command::new("/usr/bin/python3");
@@ -104,7 +105,7 @@ fn certificate_cn_authenticates_the_user_in_v3() {
     ] {
         run_as(client_cert, line).assert_fails("permission denied");
     }
-    // A password comes before the certificate, and a user without one has no empty one.
+    // A password takes precedence over the certificate, and a user without a password cannot log in with an empty one.
     assert_eq!(run_as(&stranger, "--user root:pw get /other").ok(), "/other\n2");
     run_as(&root, "--user root:bad get /other").assert_fails("authentication failed");
     let log_in = member.url("/v3/auth/authenticate");

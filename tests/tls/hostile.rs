@@ -1,4 +1,4 @@
-//! What comes to a TLS port and is none, or no whole one.
+//! Non-TLS traffic and incomplete handshakes on the TLS ports.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -9,7 +9,7 @@ use berth_harness::Scratch;
 use crate::member::{Member, TIMEOUT, curl, flags, status};
 use crate::test_ca::{CertPair, TestCa};
 
-/// Connections that never finish what they began; less than what one address may have of them on the port of the members.
+/// Number of connections that never finish their handshake; below the peer port's per-address limit.
 const STALLED_CONNECTIONS: usize = 40;
 
 struct Fixture {
@@ -64,11 +64,15 @@ fn open(address: SocketAddr) -> TcpStream {
     socket
 }
 
-/// Everything until the end; a connection that is reset has ended, too.
+/// Reads until the connection is closed; a reset counts as closed.
 fn read_until_closed(mut socket: TcpStream) -> Vec<u8> {
     let mut bytes = Vec::new();
     if let Err(error) = socket.read_to_end(&mut bytes) {
-        assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset, "not cut off");
+        assert_eq!(
+            error.kind(),
+            std::io::ErrorKind::ConnectionReset,
+            "the connection was not closed"
+        );
     }
     bytes
 }
@@ -102,7 +106,7 @@ fn plain_http_on_a_tls_port_gets_an_explanatory_400() {
 #[test]
 fn stalled_handshakes_time_out_without_blocking_other_clients() {
     let fixture = fixture();
-    // The beginning of a hello that says it is longer.
+    // A truncated `ClientHello`.
     let partial_hello = [0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3];
     for port in fixture.ports() {
         let start = Instant::now();
@@ -118,7 +122,10 @@ fn stalled_handshakes_time_out_without_blocking_other_clients() {
         for connection in stalled {
             assert!(read_until_closed(connection).is_empty());
         }
-        assert!(start.elapsed() >= Duration::from_secs(4), "they have a fair time");
+        assert!(
+            start.elapsed() >= Duration::from_secs(4),
+            "handshakes must not time out too early"
+        );
     }
     fixture.assert_healthy();
 }
@@ -138,7 +145,7 @@ fn random_bytes_do_no_harm() {
             };
             bytes.splice(0..0, prefix.iter().copied());
             let mut socket = open(port);
-            // It may be cut off while it sends.
+            // The server may close the connection during the write.
             drop(socket.write_all(&bytes));
             drop(socket.shutdown(std::net::Shutdown::Write));
             drop(read_until_closed(socket));

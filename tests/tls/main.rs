@@ -1,5 +1,5 @@
-//! Black-box tests of TLS: what gets in, and what is kept out.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on says so by a panic")]
+//! Black-box TLS tests: which connections are accepted and which are rejected.
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod certificates;
 mod cipher_suites;

@@ -1,4 +1,4 @@
-//! A `berth store` with flags of the test's choice, and curl to talk to it.
+//! Test helpers: a `berth store` process with custom flags, and a curl wrapper.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -10,22 +10,22 @@ use berth_harness::{CommandOutput, Process, Scratch, free_port, run, until};
 use crate::berth;
 use crate::test_ca::CertPair;
 
-/// Longest start, and longest wait for anything, on a busy machine.
+/// Timeout for startup and all other waits; allows for a busy machine.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(40);
 
-/// A store. Dropping it kills it.
+/// A store process, killed on drop.
 pub(crate) struct Member {
     pub(crate) client: SocketAddr,
     pub(crate) peer: SocketAddr,
     process: Process,
 }
 
-/// An address that is free.
+/// A loopback address with a free port.
 pub(crate) fn free_address() -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], free_port()))
 }
 
-/// Flags of files: `--NAME FILE` of each pair.
+/// Builds `--NAME FILE` arguments from (name, path) pairs.
 pub(crate) fn flags(files: &[(&str, &Path)]) -> Vec<String> {
     let args = files
         .iter()
@@ -34,7 +34,7 @@ pub(crate) fn flags(files: &[(&str, &Path)]) -> Vec<String> {
 }
 
 impl Member {
-    /// Starts it. `more` are flags beside those of the addresses and the directory.
+    /// Spawns the store. `extra_args` are added to the address and data directory flags.
     pub(crate) fn spawn(
         scratch: &Scratch,
         name: &str,
@@ -57,7 +57,7 @@ impl Member {
         }
     }
 
-    /// The same on free addresses, and waits until it serves.
+    /// Spawns the store on free ports and waits until it is ready.
     pub(crate) fn start(scratch: &Scratch, name: &str, extra_args: &[String]) -> Member {
         let mut member = Member::spawn(scratch, name, (free_address(), free_address()), extra_args);
         member.wait_ready();
@@ -68,13 +68,13 @@ impl Member {
         until("the store's ready line", TIMEOUT, || {
             let log = self.process.output();
             if let Some(status) = self.process.exit_status() {
-                panic!("the store ended with {status}:\n{log}");
+                panic!("the store exited with {status}:\n{log}");
             }
             log.contains("store ready").then_some(())
         });
     }
 
-    /// Waits for its end; its exit code.
+    /// Waits for the store to exit and returns its exit code.
     pub(crate) fn wait_exit(&mut self) -> i32 {
         self.process.wait(TIMEOUT).code().unwrap()
     }
@@ -87,25 +87,26 @@ impl Member {
         self.process.kill();
     }
 
-    /// Waits until it has said something.
+    /// Waits until the log contains `text`.
     pub(crate) fn wait_log(&self, text: &str) {
         until(&format!("{text:?} in the log"), TIMEOUT, || {
             self.log().contains(text).then_some(())
         });
     }
 
-    /// A URL of the port for clients.
+    /// A URL on the client port.
     pub(crate) fn url(&self, path: &str) -> String {
         format!("https://{}{path}", self.client)
     }
 
-    /// A URL of the port for members.
+    /// The URL of the peer port.
     pub(crate) fn peer_url(&self) -> String {
         format!("https://{}", self.peer)
     }
 }
 
-/// curl with an authority and perhaps a certificate: the status (000 for none) at the end of its output.
+/// Runs curl with a CA and an optional client certificate. The last output line is the HTTP status, or 000
+/// without a response.
 pub(crate) fn curl(ca: &Path, client_cert: Option<&CertPair>, args: &[&str]) -> CommandOutput {
     let mut command = Command::new("curl");
     command
@@ -117,7 +118,7 @@ pub(crate) fn curl(ca: &Path, client_cert: Option<&CertPair>, args: &[&str]) -> 
     run(command.args(args), TIMEOUT)
 }
 
-/// The status of an answer.
+/// Extracts the HTTP status from curl's output.
 pub(crate) fn status(finished: &CommandOutput) -> &str {
     finished.stdout.rsplit('\n').next().unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! Certificates as people make them with openssl: who gets in at etcd gets in here, and nobody else.
+//! Certificates created with openssl, as users create them: Berth must accept exactly the clients that etcd accepts.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -10,7 +10,7 @@ use berth_harness::{Process, Scratch, until};
 use crate::berth;
 use crate::member::{Member, TIMEOUT, curl, flags, free_address, status};
 
-/// A directory in which openssl works.
+/// A working directory for openssl commands.
 struct OpensslDir {
     dir: PathBuf,
 }
@@ -33,16 +33,16 @@ impl OpensslDir {
         );
     }
 
-    /// An authority, with a kind of key and what else openssl is told.
+    /// Creates a CA with the given key type and extra openssl arguments.
     fn create_ca(&self, name: &str, key: &str, extra_args: &str) {
         self.openssl(&format!(
             "req -x509 -days 9 -nodes -subj /CN={name} -newkey {key} -keyout {name}.key -out {name}.crt{extra_args}"
         ));
     }
 
-    /// A certificate that an authority signs, with some lines of extensions; without any it is of version 1.
+    /// Issues a certificate signed by `issuer` with the given extension lines; without any it is X.509 v1.
     fn issue(&self, name: &str, key: &str, issuer: &str, extensions: &str) {
-        // Generating an RSA key is slow, so the certificates of one kind and one issuer share theirs.
+        // RSA key generation is slow, so certificates with the same key type and issuer share a key.
         let shared = format!("{issuer}-{}.shared", key.replace(' ', "_"));
         let source = if self.path(&shared).exists() {
             format!("-new -key {shared}")
@@ -68,7 +68,7 @@ const P384: &str = "ec -pkeyopt ec_paramgen_curve:P-384";
 const P256: &str = "ec -pkeyopt ec_paramgen_curve:P-256";
 const CLIENT_AUTH_EXTENSION: &str = "extendedKeyUsage=clientAuth\n";
 
-/// Clients by name: their key, their authority, their extensions, and whether etcd lets them in.
+/// Client certificate cases: name, key type, CA, extensions, and whether etcd accepts the certificate.
 const CLIENTS: [(&str, &str, &str, &str, bool); 16] = [
     ("plain", RSA, "ca", "", true),
     ("usual", RSA, "ca", CLIENT_AUTH_EXTENSION, true),
@@ -108,13 +108,13 @@ const CLIENTS: [(&str, &str, &str, &str, bool); 16] = [
 
 fn create_cas(workdir: &OpensslDir) {
     workdir.create_ca("ca", RSA, "");
-    // Four primes are found in a tenth of the time of two, and the public key is no different.
+    // A four-prime RSA key generates ten times faster than a two-prime one, and the public key looks the same.
     workdir.create_ca("long", "rsa:5120 -pkeyopt rsa_keygen_primes:4", "");
     workdir.create_ca("p521-ca", P521, "");
     workdir.create_ca("p384-ca", P384, " -sha512");
     workdir.create_ca("p256-ca", P256, " -sha512");
     workdir.create_ca("stranger", RSA, "");
-    // It was valid for one day, long ago.
+    // An expired CA that was valid for one day in 2020.
     workdir.openssl("req -nodes -subj /CN=expired -newkey rsa:2048 -keyout expired.key -out expired.csr");
     fs::write(workdir.path("expired.ext"), "basicConstraints=critical,CA:TRUE\n").unwrap();
     fs::write(workdir.path("index"), "").unwrap();
@@ -128,12 +128,12 @@ fn create_cas(workdir: &OpensslDir) {
         "ca -batch -notext -config ca.conf -selfsign -in expired.csr -keyfile expired.key -extfile expired.ext \
          -startdate 20200101000000Z -enddate 20200102000000Z -out expired.crt",
     );
-    // One that stands in the list itself, and signs nobody.
+    // Self-signed client certificates that are in the trust bundle themselves and issue nothing.
     workdir.create_ca("own", RSA, " -addext basicConstraints=critical,CA:FALSE");
     workdir.create_ca("own-authority", RSA, "");
 }
 
-/// The server's certificate, which all clients know, and what the server trusts.
+/// Creates the server certificate, which all clients trust, and the server's CA bundle.
 fn create_server_files(workdir: &OpensslDir) {
     workdir.issue("server", P521, "ca", "subjectAltName=IP:127.0.0.1\n");
     let trusted = [
@@ -171,7 +171,7 @@ fn is_accepted(workdir: &OpensslDir, name: &str, url: &str) -> bool {
     code == "200"
 }
 
-/// Etcd with the same files, which says what is right.
+/// Starts real etcd with the same files, as the reference.
 fn etcd(scratch: &Scratch, workdir: &OpensslDir) -> (Process, String) {
     let (url, peer) = (
         format!("https://{}", free_address()),
@@ -229,7 +229,7 @@ fn accepts_the_same_client_certificates_as_etcd() {
         if (berth_accepts, etcd_accepts) != (expected, expected) {
             writeln!(
                 mismatches,
-                "{name}: expected {expected}, here {berth_accepts}, etcd {etcd_accepts}"
+                "{name}: expected {expected}, Berth {berth_accepts}, etcd {etcd_accepts}"
             )
             .unwrap();
         }
@@ -237,7 +237,7 @@ fn accepts_the_same_client_certificates_as_etcd() {
     assert_eq!(mismatches, "");
 }
 
-/// The commands believe what Go's clients believe.
+/// The CLI trusts the same server certificates as Go clients do.
 #[test]
 fn cli_verifies_server_certificates_like_go() {
     let scratch = Scratch::new();

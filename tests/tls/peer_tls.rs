@@ -1,4 +1,4 @@
-//! Clusters whose members speak TLS to each other.
+//! Clusters with peer TLS between their members.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use berth_harness::{Response, Scratch, request_within, until};
 use crate::member::{Member, TIMEOUT, curl, flags, free_address, status};
 use crate::test_ca::{CertUsage, EXPIRED, TestCa};
 
-/// As short as a busy machine allows.
+/// Raft timeouts that are as short as a busy machine allows.
 const FAST_RAFT_FLAGS: [&str; 2] = ["--heartbeat-interval=50", "--election-timeout=500"];
 
 struct Cluster {
@@ -19,7 +19,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Three members; `flags` are those of each.
+    /// Starts three members; `flags` returns the flags for each.
     fn start(scratch: Scratch, flags: impl Fn(usize) -> Vec<String>) -> Cluster {
         let addresses: Vec<_> = (0..3).map(|_| (free_address(), free_address())).collect();
         let pairs = addresses.iter().enumerate();
@@ -60,7 +60,7 @@ impl Cluster {
         .ok()
     }
 
-    /// Writes at one member, reads at another one with a quorum.
+    /// Writes on one member and checks the value with a quorum read on another.
     fn check_write_and_read(&self, writer: usize, reader: usize, value: &str) {
         until("a write", TIMEOUT, || {
             let response = self.request(writer, "PUT", "/v2/keys/k", &format!("value={value}"))?;
@@ -101,24 +101,27 @@ fn three_members_with_certificates() {
     let members = cluster.request(0, "GET", "/v2/members", "").unwrap().json();
     let url = members["members"][0]["peerURLs"][0].as_str().unwrap().to_owned();
     assert!(url.starts_with("https://"), "{members}");
-    // One comes back with a certificate of a stranger: it is kept out, and the others go on.
+    // Restart one member with an unacceptable certificate: it is rejected, and the others keep working.
     let wrong_ca = TestCa::new(cluster.scratch.path(), "other").issue_valid("stranger", "member");
     let wrong_cn = test_ca.issue_valid("nobody", "nobody");
     let expired = test_ca.sign("expired", "member", &["127.0.0.1"], CertUsage::Both, EXPIRED);
     for (pair, logged) in [
         (&wrong_ca, "UnknownIssuer"),
-        (&wrong_cn, "none of the names that are let in"),
+        (&wrong_cn, "none of the allowed names"),
         (&expired, "xpired"),
     ] {
         cluster.members[2].kill();
         cluster.members[2] = cluster.spawn(2, &with_name(pair));
-        until("a word about it", TIMEOUT, || {
+        until("the TLS error in the log", TIMEOUT, || {
             let logged = |index: usize| cluster.members[index].log().contains(logged);
             (logged(0) || logged(1)).then_some(())
         });
         cluster.check_write_and_read(0, 1, "without it");
         let health = cluster.request(2, "GET", "/health", "");
-        assert!(health.is_none_or(|health| health.status == 503), "it is kept out");
+        assert!(
+            health.is_none_or(|health| health.status == 503),
+            "the member is rejected"
+        );
     }
     cluster.members[2].kill();
     cluster.members[2] = cluster.spawn(2, &with_name(&good[2]));
@@ -134,7 +137,7 @@ fn a_member_joins_over_tls() {
     cluster.check_write_and_read(0, 1, "first");
     let (client, peer) = (free_address(), free_address());
     let body = format!("{{\"peerURLs\":[\"https://{peer}\"]}}");
-    until("the new member's place", TIMEOUT, || {
+    until("the new member to be added", TIMEOUT, || {
         let json = [("Content-Type", "application/json")];
         let timeout = Duration::from_secs(10);
         let added = request_within(
@@ -172,14 +175,18 @@ fn three_members_with_peer_auto_tls() {
     let before = std::fs::read(&cert).unwrap();
     let key_metadata = std::fs::metadata(cert.with_file_name("key.pem")).unwrap();
     assert_eq!(std::os::unix::fs::MetadataExt::mode(&key_metadata) & 0o777, 0o600);
-    // Nothing of it can be read on the way; whoever does not speak TLS is told so.
+    // Peer traffic is encrypted; a plain HTTP request gets 400.
     let url = format!("http://{}/", cluster.addresses[0].1);
     assert_eq!(status(&curl(&cert, None, &[&url])), "400");
     let mut cluster = cluster;
     cluster.members[0].kill();
     cluster.members[0] = cluster.spawn(0, &["--peer-auto-tls".to_owned()]);
     cluster.check_write_and_read(0, 2, "third");
-    assert_eq!(std::fs::read(&cert).unwrap(), before, "it is kept");
+    assert_eq!(
+        std::fs::read(&cert).unwrap(),
+        before,
+        "the certificate is reused after a restart"
+    );
 }
 
 #[test]
@@ -191,7 +198,7 @@ fn auto_tls_generates_a_certificate_for_the_client_port() {
         .join("fixtures")
         .join("client")
         .join("cert.pem");
-    // It is its own authority, and for the address that is listened on.
+    // The certificate is self-signed and valid for the listen address.
     let response = curl(&cert, None, &[&member.url("/v2/machines")]);
     assert_eq!(response.stdout, format!("https://{}\n200", member.client));
 }

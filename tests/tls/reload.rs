@@ -1,4 +1,4 @@
-//! Files that change under a running store.
+//! Hot reload of a running store's certificate and CRL files.
 
 use std::fs;
 use std::process::Command;
@@ -55,24 +55,24 @@ fn certificate_reloads_while_a_watch_stays_open() {
     assert_eq!(
         status(&by_old),
         "000",
-        "the old authority has nothing to do with it"
+        "the old CA does not verify the new certificate"
     );
     put(&new.pem, None, &member, "second");
     expect_event("second");
-    // What is broken changes nothing, and is told once.
+    // An invalid certificate file is ignored and logged once.
     fs::write(&server_cert.cert, "no certificate").unwrap();
-    until("a word about it", TIMEOUT, || {
+    until("the reload error in the log", TIMEOUT, || {
         put(&new.pem, None, &member, "third");
-        member.log().contains("going on with the old ones").then_some(())
+        member.log().contains("keeping the old ones").then_some(())
     });
     put(&new.pem, None, &member, "fourth");
     expect_event("fourth");
-    assert_eq!(member.log().matches("going on with the old ones").count(), 1);
+    assert_eq!(member.log().matches("keeping the old ones").count(), 1);
     assert!(watch.exit_status().is_none(), "the watch is open");
-    // What is mended counts again.
+    // The certificate is reloaded once the file is valid again.
     let last = old.issue_valid("last", "m0");
     last.replace(&server_cert);
-    until("the mended certificate", TIMEOUT, || {
+    until("the fixed certificate", TIMEOUT, || {
         let response = curl(&old.pem, None, &[&member.url("/version")]);
         (status(&response) == "200").then_some(())
     });
@@ -99,7 +99,7 @@ fn revoked_client_is_rejected_after_crl_reload() {
         |client_cert| status(&curl(&test_ca.pem, Some(client_cert), &[&member.url("/version")])).to_owned();
     assert_eq!(status_with(&client), "200");
     test_ca.revoke(&crl, &[&client]);
-    until("the refusal", TIMEOUT, || {
+    until("the revoked client to be rejected", TIMEOUT, || {
         (status_with(&client) == "000").then_some(())
     });
     assert_eq!(status_with(&other), "200");

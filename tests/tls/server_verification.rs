@@ -1,4 +1,4 @@
-//! What clients and members make of the certificates of those they call.
+//! How the CLI and members verify the certificates of the servers that they connect to.
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -9,7 +9,7 @@ use crate::berth;
 use crate::member::{Member, TIMEOUT, flags, free_address};
 use crate::test_ca::{CertPair, CertUsage, EXPIRED, NOT_YET_VALID, TestCa, VALID};
 
-/// A server that shows what it is told to: openssl's.
+/// Starts `openssl s_server` with the given certificate.
 fn serve(scratch: &Scratch, pair: &CertPair, extra_args: &[&str]) -> (Process, SocketAddr) {
     let address = free_address();
     let mut command = Command::new("openssl");
@@ -35,9 +35,9 @@ struct Case {
     name: &'static str,
     pair: CertPair,
     extra_args: &'static [&'static str],
-    /// What a command says.
+    /// The expected CLI error.
     cli_error: &'static str,
-    /// What a member says.
+    /// The expected error in a member's log.
     member_error: &'static str,
 }
 
@@ -99,7 +99,7 @@ fn cases(scratch: &Scratch, test_ca: &TestCa, revoked: &CertPair) -> Vec<Case> {
             "CN not allowed",
             test_ca.issue_valid("mallory", "mallory"),
             "",
-            "none of the names that are let in",
+            "none of the allowed names",
         ),
         Case {
             name: "TLS 1.1",
@@ -124,7 +124,7 @@ fn cli_explains_server_certificate_errors() {
     let ca = test_ca.pem.display().to_string();
     let revoked = test_ca.issue_valid("revoked", "m1");
     for case in cases(&scratch, &test_ca, &revoked) {
-        // A command has no list of revoked certificates, and no names but that of the host.
+        // Skip cases that do not apply: the CLI has no CRL or CN allowlist, and checks only the hostname.
         if case.cli_error.is_empty() {
             continue;
         }

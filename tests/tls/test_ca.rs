@@ -1,4 +1,4 @@
-//! Certificates of all kinds, good and bad, with explicit dates.
+//! A test CA that issues valid and invalid certificates with fixed validity dates.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,12 +9,12 @@ use rcgen::{
     SerialNumber, date_time_ymd,
 };
 
-/// The years in which certificates are valid.
+/// Validity periods, as (start year, end year).
 pub(crate) const VALID: (i32, i32) = (2020, 2100);
 pub(crate) const EXPIRED: (i32, i32) = (2020, 2021);
 pub(crate) const NOT_YET_VALID: (i32, i32) = (2099, 2100);
 
-/// What a certificate may be used for.
+/// A certificate's extended key usage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CertUsage {
     Server,
@@ -31,7 +31,7 @@ pub(crate) struct CertPair {
 }
 
 impl CertPair {
-    /// Puts this pair in the place of another one, as tools that renew certificates do.
+    /// Replaces `other`'s files with this pair by atomic renames, as certificate renewal tools do.
     pub(crate) fn replace(&self, other: &CertPair) {
         for (from, to) in [(&self.key, &other.key), (&self.cert, &other.cert)] {
             let temp_path = to.with_extension("fresh");
@@ -41,7 +41,7 @@ impl CertPair {
     }
 }
 
-/// An authority that signs.
+/// A certificate authority for tests.
 pub(crate) struct TestCa {
     issuer: Issuer<'static, KeyPair>,
     dir: PathBuf,
@@ -50,7 +50,7 @@ pub(crate) struct TestCa {
 }
 
 impl TestCa {
-    /// One whose files are in `dir`.
+    /// Creates a CA that writes its files to `dir`.
     pub(crate) fn new(dir: &Path, name: &str) -> TestCa {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
@@ -70,7 +70,7 @@ impl TestCa {
         }
     }
 
-    /// A certificate: its files' name, its common name, its hosts, its use and its years.
+    /// Issues a certificate with the given file name, common name, SANs, key usage and validity years.
     pub(crate) fn sign(
         &self,
         file: &str,
@@ -85,12 +85,12 @@ impl TestCa {
         self.write(file, &cert.pem(), &key, serial)
     }
 
-    /// One for everything that is good in every way.
+    /// Issues a valid localhost certificate for both server and client authentication.
     pub(crate) fn issue_valid(&self, file: &str, name: &str) -> CertPair {
         self.sign(file, name, &["127.0.0.1", "localhost"], CertUsage::Both, VALID)
     }
 
-    /// One that looks as if it were good, but that nobody signed.
+    /// Creates a certificate that is self-signed but otherwise valid.
     pub(crate) fn self_signed(&self, file: &str, name: &str) -> CertPair {
         let (params, serial) = self.cert_params(name, &["127.0.0.1", "localhost"], CertUsage::Both, VALID);
         let key = KeyPair::generate().unwrap();
@@ -136,14 +136,14 @@ impl TestCa {
         pair
     }
 
-    /// Writes the list of revoked certificates.
+    /// Writes a certificate revocation list (CRL).
     pub(crate) fn revoke(&self, path: &Path, revoked: &[&CertPair]) {
         let temp_path = path.with_extension("fresh");
         fs::write(&temp_path, self.crl(revoked, VALID).pem().unwrap()).unwrap();
         fs::rename(&temp_path, path).unwrap();
     }
 
-    /// A list of revoked certificates that is current in these years.
+    /// Builds a CRL that is valid for the given years.
     pub(crate) fn crl(&self, revoked: &[&CertPair], years: (i32, i32)) -> CertificateRevocationList {
         let day = date_time_ymd(years.0, 6, 1);
         let list = CertificateRevocationListParams {

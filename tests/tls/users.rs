@@ -1,4 +1,4 @@
-//! A certificate's name is that of a user, where there are no other credentials.
+//! A client certificate's CN identifies the user when the request has no other credentials.
 
 use berth_harness::Scratch;
 
@@ -40,7 +40,8 @@ fn certificate_cn_authenticates_the_user() {
         "201"
     );
     assert_eq!(status_as(&stranger, "PUT", "/v2/auth/enable", &[]), "200");
-    // The certificate of nobody is that of a guest, who may do everything with keys for now, but nothing else.
+    // A certificate whose CN is not a user gets the guest role, which initially has full access to keys and
+    // nothing else.
     assert_eq!(
         status_as(&stranger, "PUT", "/v2/keys/b", &["-d", "value=1"]),
         "201"
@@ -55,7 +56,7 @@ fn certificate_cn_authenticates_the_user() {
     );
     assert_eq!(status_as(&alice, "GET", "/v2/keys/b", &[]), "401");
     assert_eq!(status_as(&root, "GET", "/v2/keys/b", &[]), "200");
-    // A password comes before the certificate, a wrong one too.
+    // A password takes precedence over the certificate, even if it is wrong.
     assert_eq!(
         status_as(&stranger, "GET", "/v2/keys/b", &["-u", "root:pw"]),
         "200"

@@ -1,4 +1,4 @@
-//! The ways to the page: a gateway, a store that was away, and users.
+//! Access to the web UI: through a gateway, after a store restart, and with a login.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -30,7 +30,7 @@ pub(crate) fn page_works_through_a_gateway_and_reconnects_to_the_store(mut fixtu
     users_sign_in(&fixture);
 }
 
-/// Alice may read one directory, root everything, and guests nothing.
+/// Enables auth: Alice can read one directory, root everything, and guests nothing.
 pub(crate) fn add_users(address: SocketAddr) {
     for (target, body) in [
         (
@@ -39,7 +39,7 @@ pub(crate) fn add_users(address: SocketAddr) {
         ),
         ("users/alice", r#"{"user":"alice","password":"pw","roles":["r"]}"#),
         ("users/root", r#"{"user":"root","password":"pw"}"#),
-        // Everybody has this role; it may do everything unless it is there before.
+        // The guest role applies to everyone, and gets full access unless it exists before auth is enabled.
         (
             "roles/guest",
             r#"{"role":"guest","permissions":{"kv":{"read":["/none"],"write":[]}}}"#,
@@ -66,7 +66,7 @@ fn users_sign_in(fixture: &UiFixture) {
     browser.fill("#login [name=directory]", "/config");
     browser.click("#login .first");
     browser.wait_text("#login .trouble", "wrong user or password");
-    // Who may read one directory begins there.
+    // A user who can read only one directory starts in that directory.
     browser.fill("#login [name=password]", "pw");
     browser.click("#login .first");
     browser.wait_text("#user", "alice");

@@ -1,4 +1,4 @@
-//! Chromium, driven by the HTTP protocol of chromedriver.
+//! Drives Chromium through chromedriver's WebDriver protocol.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -8,13 +8,13 @@ use std::time::Duration;
 use berth_harness::{Process, Response, Scratch, request, until};
 use serde_json::{Value, json};
 
-/// Longest time for a program's start or a change of the page, on a busy machine.
+/// Timeout for a process to start or the page to update; allows for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(25);
 
-/// The name of an element's id in the protocol.
+/// The JSON key of an element reference in WebDriver.
 const ELEMENT_KEY: &str = "element-6066-11e4-a52e-4f735466cecf";
 
-/// A browser with one window. It ends with this, whatever state it is in: its processes have a namespace of their own.
+/// A browser with one window. It runs in its own PID namespace, so dropping it kills all its processes.
 pub(crate) struct Browser {
     _driver: Process,
     address: SocketAddr,
@@ -50,11 +50,11 @@ impl Browser {
             "--disable-background-networking",
             "--disable-component-update",
             "--disable-sync",
-            // The browser's own pages would cost more than ours.
+            // Chromium's built-in UI pages would use more CPU than the page under test.
             "--disable-features=WebUIOmniboxPopup,WebUIOmniboxAimPopup,InitialWebUI,WebUIReloadButton,PreloadTopChromeWebUI",
             "--disable-component-extensions-with-background-pages",
             "--disable-software-rasterizer",
-            // The tests are root, for whom Chromium has no other way.
+            // Tests run as root, where Chromium requires `--no-sandbox`.
             "--no-sandbox",
             &profile,
         ];
@@ -64,7 +64,7 @@ impl Browser {
             address: SocketAddr::from(([127, 0, 0, 1], port)),
             session: String::new(),
         };
-        // The wait for a condition ends before the wait for its script.
+        // The script timeout must be longer than the condition timeout in `wait`.
         let timeouts = json!({"script": 2 * TIMEOUT.as_millis()});
         let capabilities =
             json!({"capabilities": {"alwaysMatch": {"goog:chromeOptions": options, "timeouts": timeouts}}});
@@ -73,14 +73,14 @@ impl Browser {
         browser
     }
 
-    /// One request to chromedriver, which answers only who calls it by the host that it is on.
+    /// Sends a request to chromedriver, which requires the `Host` header to match its address.
     fn send(&self, method: &str, path: &str, body: &str) -> Response {
         let host = self.address.to_string();
         let headers = [("Host", host.as_str()), ("Content-Type", "application/json")];
         request(self.address, method, path, &headers, body.as_bytes()).unwrap()
     }
 
-    /// One command of the protocol.
+    /// Executes a WebDriver command and returns its value.
     fn execute(&self, command: &str, body: &Value) -> Value {
         let path = format!("/session{}{command}", self.session);
         let response = self.send("POST", &path, &body.to_string());
@@ -92,12 +92,12 @@ impl Browser {
         self.execute("/url", &json!({ "url": url }));
     }
 
-    /// What a script returns.
+    /// Runs JavaScript in the page and returns the result.
     pub(crate) fn run(&self, script: &str) -> Value {
         self.execute("/execute/sync", &json!({"script": script, "args": []}))
     }
 
-    /// Waits until an expression is true. The page itself looks, since each question from here takes it longer.
+    /// Waits until a JavaScript expression is true. Polls inside the page, because WebDriver round trips are slower.
     pub(crate) fn wait(&self, expression: &str) {
         let limit = TIMEOUT.as_millis();
         let page_text = self.run(&format!(
@@ -111,10 +111,10 @@ impl Browser {
                look();
              }});"
         ));
-        assert_eq!(page_text, "", "{expression} does not come true");
+        assert_eq!(page_text, "", "{expression} did not become true");
     }
 
-    /// Waits until an element that fits the selector has a text.
+    /// Waits until an element matching the selector contains `text`.
     pub(crate) fn wait_text(&self, css: &str, text: &str) {
         let (css, text) = (json!(css), json!(text));
         self.wait(&format!(
@@ -128,26 +128,26 @@ impl Browser {
         element[ELEMENT_KEY].as_str().unwrap().to_owned()
     }
 
-    /// Clicks as with a mouse: the element has to be seen, and nothing may be in front of it.
+    /// Clicks like a real mouse: the element must be visible and not covered.
     pub(crate) fn click(&self, css: &str) {
         let element = self.find(css);
         self.execute(&format!("/element/{element}/click"), &json!({}));
     }
 
-    /// Types into a field in place of what stands there.
+    /// Clears a field and types `text` into it.
     pub(crate) fn fill(&self, css: &str, text: &str) {
         let element = self.find(css);
         self.execute(&format!("/element/{element}/clear"), &json!({}));
         self.execute(&format!("/element/{element}/value"), &json!({ "text": text }));
     }
 
-    /// Gives a file to a field for files, which nobody sees.
+    /// Selects a file in a hidden file input.
     pub(crate) fn select_file(&self, css: &str, file: &Path) {
         let element = self.find(css);
         self.execute(&format!("/element/{element}/value"), &json!({ "text": file }));
     }
 
-    /// Presses keys where the focus is.
+    /// Sends key presses to the focused element.
     pub(crate) fn press(&self, text: &str) {
         let keys: Vec<Value> = text
             .chars()
@@ -164,7 +164,7 @@ impl Browser {
         );
     }
 
-    /// Makes the page as large as a screen of this width, dark or light.
+    /// Emulates a screen size and a dark or light theme.
     pub(crate) fn emulate_screen(&self, width: u32, height: u32, theme: &str) {
         let size = json!({"width": width, "height": height, "deviceScaleFactor": 1, "mobile": width < 600});
         let theme = json!({"features": [
@@ -182,7 +182,7 @@ impl Browser {
         }
     }
 
-    /// A picture of what is seen: PNG in base64.
+    /// Takes a screenshot, as a base64-encoded PNG.
     pub(crate) fn screenshot(&self) -> String {
         let path = format!("/session{}/screenshot", self.session);
         self.send("GET", &path, "").json()["value"]

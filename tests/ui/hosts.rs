@@ -1,4 +1,4 @@
-//! The hosts of a cluster with their containers.
+//! The web UI's view of a cluster's hosts and their containers.
 
 use berth_harness::{Hosts, Scratch, need_root};
 
@@ -13,7 +13,7 @@ fn the_page_shows_the_containers_of_all_hosts_and_their_logs() {
     hosts.join_all();
     let message = "<b>it works</b>";
     let script = format!("echo '{message}'; exec sleep 1000");
-    // One without ports: no service tells of it.
+    // A container without ports, so it has no service registration.
     let args = ["run", "-d", "--name", "worker", "app", "sh", "-c", &script];
     hosts.docker(1)[0].ok(&args);
     let scratch = Scratch::new();
@@ -22,7 +22,7 @@ fn the_page_shows_the_containers_of_all_hosts_and_their_logs() {
         browser.open("http://127.0.0.1:2379/ui/#/hosts");
         browser.wait_text(".group h2", "host0");
         browser.wait_text(".group", "worker");
-        // Anybody may look at this page: logs are for those who may ask the engine, or sign in.
+        // The page is public, but logs require access to the engine or a login.
         browser.click(".container .quiet");
         browser.wait_text(".container .command", "berth -H cluster logs --tail 100 ");
         add_users("127.0.0.1:2379".parse().unwrap());

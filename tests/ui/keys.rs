@@ -1,11 +1,11 @@
-//! The tree of keys: changes, conflicts, hostile names and large things.
+//! The web UI's key browser: edits, conflicts, malicious names, and large directories and values.
 
 use crate::UiFixture;
 
 const SAVE_BUTTON: &str = ".panel .first";
 const VALUE_FIELD: &str = ".panel textarea";
 
-/// Entries of a large directory, and the threads that write them.
+/// Number of entries in the large directory, and of threads that write them.
 const ENTRIES: usize = 300;
 const WRITERS: usize = 20;
 
@@ -28,7 +28,7 @@ pub(crate) fn key_is_created_edited_and_deleted(fixture: &UiFixture) {
         .json()["node"]
         .clone();
     assert!((400..=500).contains(&node["ttl"].as_u64().unwrap()), "{node}");
-    // Nothing is deleted before the question is answered.
+    // Nothing is deleted until the dialog is confirmed.
     browser.click(".panel .danger");
     browser.click("dialog .quiet");
     browser.wait("!document.querySelector('dialog')");
@@ -39,7 +39,7 @@ pub(crate) fn key_is_created_edited_and_deleted(fixture: &UiFixture) {
     assert_eq!(fixture.value("/notes/a%20b/50%25%3F%23"), "");
 }
 
-/// The page cannot count what is hidden; the store knows.
+/// The page cannot list hidden keys; only the store knows that the directory is not empty.
 pub(crate) fn deleting_directory_with_hidden_keys_needs_second_confirmation(fixture: &UiFixture) {
     let browser = &fixture.browser;
     fixture.put("/cellar/_wine", "value=1");
@@ -60,7 +60,7 @@ pub(crate) fn concurrent_changes_are_not_overwritten(fixture: &UiFixture) {
     fixture.show("keys/shared");
     browser.wait_text("#state", "live");
     browser.fill(VALUE_FIELD, "mine");
-    // What the page does not hear of is found by the save.
+    // With the watch suspended, the conflict is detected on save.
     browser.run("window.dispatchEvent(new Event('pagehide'))");
     fixture.put("/shared", "value=theirs");
     browser.click(SAVE_BUTTON);
@@ -69,7 +69,7 @@ pub(crate) fn concurrent_changes_are_not_overwritten(fixture: &UiFixture) {
     browser.click(".conflict .danger");
     browser.wait_text(".panel [role=status]", "saved");
     assert_eq!(fixture.value("/shared"), "mine");
-    // And what it hears of is shown at once.
+    // With the watch active, the conflict is shown immediately.
     browser.run("window.dispatchEvent(new Event('pageshow'))");
     browser.fill(VALUE_FIELD, "more");
     fixture.put("/shared", "value=yours");

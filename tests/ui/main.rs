@@ -1,5 +1,5 @@
-//! The page `/ui` in Chromium: how it looks, and what people do with it.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on says so by a panic")]
+//! Tests the web UI at `/ui` in Chromium: rendering and user interaction.
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod access;
 mod browser;
@@ -18,7 +18,7 @@ fn berth() -> Berth {
     Berth::new(env!("CARGO_BIN_EXE_berth"))
 }
 
-/// What all steps share.
+/// The browser and store that all test steps share.
 struct UiFixture {
     browser: Browser,
     store: Store,
@@ -46,7 +46,7 @@ impl UiFixture {
         format!("http://[::1]:{port}")
     }
 
-    /// Shows a view or a key of the page that is loaded, as a link does.
+    /// Navigates to a view or key by setting the URL fragment, without reloading the page.
     fn show(&self, view: &str) {
         self.browser
             .run(&format!("location.hash = {}", json!(format!("#/{view}"))));
@@ -68,14 +68,14 @@ impl UiFixture {
     }
 }
 
-/// A request as by curl.
+/// Sends a form-encoded request, as curl would.
 fn form_request(address: SocketAddr, method: &str, target: &str, body: &str) -> Response {
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
     request(address, method, target, &form, body.as_bytes()).unwrap()
 }
 
-/// One browser for all, since its start is what takes longest; users come last, for they lock the others out. All of it has a
-/// loopback and no other network.
+/// All steps share one browser, because starting it is the slowest part. The auth step comes last, since it
+/// would lock the others out. Runs in a network namespace with only loopback.
 #[test]
 fn the_page_shows_and_changes_what_is_in_the_store() {
     need_root();

@@ -1,10 +1,10 @@
-//! What is shown, on a phone and on a desk, by day and by night.
+//! Rendering of the web UI at phone and desktop sizes, in light and dark themes.
 
 use serde_json::json;
 
 use crate::UiFixture;
 
-/// A picture of an empty page has 6,000 bytes at most.
+/// Minimum size of a non-blank screenshot; a blank page produces at most 6,000 bytes.
 const MIN_SCREENSHOT_BYTES: usize = 20_000;
 
 pub(crate) fn empty_store_shows_example_commands(fixture: &UiFixture) {
@@ -21,7 +21,7 @@ pub(crate) fn empty_store_shows_example_commands(fixture: &UiFixture) {
     );
 }
 
-/// An instance as engines tell of it, and its key if it is found.
+/// Writes a service instance record as an engine would, plus its address key if it is healthy.
 fn register_instance(fixture: &UiFixture, service: &str, name: &str, host: &str, state: &str, reason: &str) {
     let address = format!("10.0.0.{}:80", name.len());
     let document = json!({
@@ -65,7 +65,7 @@ pub(crate) fn all_views_fit_on_every_screen(fixture: &UiFixture) {
         let screenshot_bytes = browser.screenshot().len();
         assert!(
             screenshot_bytes > MIN_SCREENSHOT_BYTES,
-            "{view} at {width}, {theme}: a picture of {screenshot_bytes} bytes"
+            "{view} at {width}, {theme}: a screenshot of {screenshot_bytes} bytes"
         );
         let overflow = browser.run("return document.documentElement.scrollWidth - innerWidth");
         assert!(
@@ -73,9 +73,9 @@ pub(crate) fn all_views_fit_on_every_screen(fixture: &UiFixture) {
             "{view} is wider than {width} by {overflow}"
         );
     }
-    // What comes now needs no large screen, which takes long to draw.
+    // The remaining steps use a small screen, which renders faster.
     browser.emulate_screen(800, 600, "light");
-    // A key that a document tells of is no second instance.
+    // An address key that belongs to an instance record is not shown as a second instance.
     browser.wait("document.querySelectorAll('.instance').length === 3");
     browser.run("document.querySelectorAll('summary').forEach((one) => one.click())");
     browser.wait("document.querySelector('a[href^=\"https://h1:2376/containers/one-id/logs?\"]')");

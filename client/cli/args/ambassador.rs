@@ -1,4 +1,4 @@
-//! Flags of the ambassador.
+//! Flags of `berth ambassador`.
 
 use std::str::FromStr;
 
@@ -8,39 +8,41 @@ use berth_discovery::announce::key_segment_error;
 
 /// Forward connections to the instances of a service
 ///
-/// Each connection goes to the healthy instance with the fewest connections, or to the next one if that does not accept it.
-/// Programs that know only HOST:PORT can so use services that move between hosts.
+/// Each connection goes to the healthy instance with the fewest connections, or to the next one if that
+/// instance does not accept it. This lets programs with a fixed HOST:PORT use services that move between
+/// hosts.
 ///
 /// berth ambassador redis --listen 127.0.0.1:6379
 ///
 /// berth ambassador redis=:6379 web:80=127.0.0.1:8000 dns:53/udp=127.0.0.1:53
 #[derive(Debug, Clone, Args)]
 pub(crate) struct AmbassadorArgs {
-    /// Services, with the port of their containers and the address to listen on; without PORT it is that of LISTEN if the service
-    /// has it, or else its lowest
+    /// Services, with their container port and listen address; PORT defaults to the port of LISTEN if the
+    /// service has it, otherwise to its lowest port
     #[arg(value_name = "NAME[:PORT[/udp]][=LISTEN]", required = true)]
     pub(crate) services: Vec<ServiceArg>,
-    /// Where to listen, for one service without LISTEN
+    /// Listen address, for a single service given without LISTEN
     #[arg(short, long, value_name = "HOST:PORT")]
     pub(crate) listen: Option<String>,
-    /// Seconds that a connection waits for an instance; then it is closed
+    /// Seconds that a connection waits for an instance before it is closed
     #[arg(long, value_name = "SECONDS", default_value_t = 10)]
     pub(crate) wait: u32,
-    /// Seconds that a connection may go on when its instance has left and there is another
+    /// Seconds that a connection stays open after its instance is deregistered, if another instance is available
     #[arg(long, value_name = "SECONDS", default_value_t = 30)]
     pub(crate) drain_time: u32,
-    /// Connections at the same time, of all services; further ones wait to be accepted. A low limit of open files lowers it
+    /// Maximum concurrent connections across all services; further ones wait to be accepted. Capped by the
+    /// open-file limit
     #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) max_connections: u32,
-    /// Where Prometheus finds the figures, at /metrics; SIGUSR1 writes them to the log
+    /// Address for Prometheus metrics, served at /metrics; SIGUSR1 writes them to the log
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) metrics: Option<String>,
-    /// Directory of the store that engines register containers in
+    /// Key prefix under which engines register containers
     #[arg(long, env, value_name = "KEY", default_value = "/services")]
     pub(crate) prefix: String,
 }
 
-/// A service as it is asked for.
+/// A parsed service argument of `berth ambassador`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ServiceArg {
     pub(crate) name: String,
@@ -66,9 +68,7 @@ impl FromStr for ServiceArg {
             return Err(format!("{name:?} cannot be the name of a service: {reason}"));
         }
         if name.contains('.') {
-            return Err(format!(
-                "{name:?}: a service whose name has a dot is not followed"
-            ));
+            return Err(format!("{name:?}: service names with a dot are not supported"));
         }
         let (port, protocol) = match port {
             None => (None, "tcp"),
@@ -77,7 +77,7 @@ impl FromStr for ServiceArg {
                 let protocol = ["tcp", "udp"].into_iter().find(|known| *known == protocol);
                 let number = number.parse().ok().filter(|port| *port > 0);
                 let known = number.zip(protocol);
-                let (port, protocol) = known.ok_or("the port must be one such as 80 or 53/udp")?;
+                let (port, protocol) = known.ok_or("the port must have the form 80 or 53/udp")?;
                 (Some(port), protocol)
             }
         };

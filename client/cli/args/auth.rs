@@ -1,4 +1,4 @@
-//! Flags of the commands on users and roles.
+//! Flags of the user and role commands.
 
 use clap::{Args, Subcommand};
 
@@ -11,124 +11,124 @@ pub(crate) struct UserArgs {
     pub(crate) command: UserCommand,
 }
 
-/// What can be done with users.
+/// Subcommands of `berth user`.
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum UserCommand {
-    /// Add a user; asks for the password, or reads it from the first line of standard input
+    /// Add a user; prompts for the password, or reads it from the first line of standard input
     Add {
-        /// Its name, or NAME:PASSWORD, which other users of this host can see
+        /// User name, or NAME:PASSWORD (visible to other users of this host)
         user: String,
     },
     /// Print a user's roles
     Get {
-        /// Its name
+        /// User name
         user: String,
     },
     /// List the users
     List,
     /// Remove a user
     Remove {
-        /// Its name
+        /// User name
         user: String,
     },
-    /// Give roles to a user
+    /// Grant roles to a user
     Grant {
-        /// Its name
+        /// User name
         user: String,
         /// The roles, separated by commas
         #[arg(long, required = true, value_name = "ROLE", value_delimiter = ',')]
         roles: Vec<String>,
     },
-    /// Take roles away from a user
+    /// Revoke roles from a user
     Revoke {
-        /// Its name
+        /// User name
         user: String,
         /// The roles, separated by commas
         #[arg(long, required = true, value_name = "ROLE", value_delimiter = ',')]
         roles: Vec<String>,
     },
-    /// Change the password of a user; asks for it, or reads it from the first line of standard input
+    /// Change a user's password; prompts for it, or reads it from the first line of standard input
     Passwd {
-        /// Its name
+        /// User name
         user: String,
     },
 }
 
 /// List, add, remove and change roles of the store.
 ///
-/// A role permits reading and writing keys by patterns. The role root permits everything; clients without a user have the role
-/// guest.
+/// A role grants read and write access to key patterns. The root role permits everything; unauthenticated
+/// clients have the guest role.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct RoleArgs {
     #[command(subcommand)]
     pub(crate) command: RoleCommand,
 }
 
-/// What can be done with roles.
+/// Subcommands of `berth role`.
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum RoleCommand {
-    /// Add a role, which permits nothing yet
+    /// Add a role with no permissions
     Add {
-        /// Its name
+        /// Role name
         role: String,
     },
-    /// Print what a role permits
+    /// Print a role's permissions
     Get {
-        /// Its name
+        /// Role name
         role: String,
     },
     /// List the roles
     List,
     /// Remove a role
     Remove {
-        /// Its name
+        /// Role name
         role: String,
     },
-    /// Grant rights to a role
+    /// Grant permissions to a role
     Grant(RoleChangeArgs),
-    /// Revoke rights of a role
+    /// Revoke permissions from a role
     Revoke(RoleChangeArgs),
 }
 
-/// What a role is to do more or less.
+/// The permission to grant to or revoke from a role.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct RoleChangeArgs {
-    /// The name of the role
+    /// Role name
     pub(crate) role: String,
-    /// A key, or a beginning of keys with a star behind it: /dir/* is everything below /dir
+    /// A key, or a key prefix followed by *: /dir/* matches everything under /dir
     #[arg(long, value_name = "KEY|KEY*")]
     pub(crate) path: String,
     #[command(flatten)]
     pub(crate) access: AccessArgs,
 }
 
-/// Reading, writing or both.
+/// Access type: read, write or both.
 #[derive(Debug, Clone, Copy, Args)]
 #[group(required = true, multiple = false)]
 pub(crate) struct AccessArgs {
-    /// Read and watch
+    /// Read and watch access
     #[arg(long)]
     pub(crate) read: bool,
-    /// Write and remove
+    /// Write and delete access
     #[arg(long)]
     pub(crate) write: bool,
-    /// Both
+    /// Read and write access
     #[arg(long, visible_alias = "rw")]
     pub(crate) readwrite: bool,
 }
 
-/// Switch users and roles on or off.
+/// Enable or disable authentication.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct AuthArgs {
     #[command(subcommand)]
     pub(crate) command: AuthCommand,
 }
 
-/// The switch.
+/// Subcommands of `berth auth`.
 #[derive(Debug, Clone, Copy, Subcommand)]
 pub(crate) enum AuthCommand {
-    /// Every request needs the rights of its user from now on; there must be a user named root
+    /// Check every request against its user's permissions; requires a user named root
     Enable,
-    /// Allow every request again
+    /// Disable authentication and allow all requests
     Disable,
 }

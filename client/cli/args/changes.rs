@@ -1,4 +1,4 @@
-//! Flags of the commands that change containers or move their files.
+//! Flags of the commands that modify containers or copy their files.
 
 use std::path::PathBuf;
 
@@ -6,7 +6,7 @@ use clap::{ArgAction, Args};
 
 use super::output_flag::FileOutput;
 
-/// Give a container another name
+/// Rename a container
 #[derive(Debug, Clone, Args)]
 pub(crate) struct RenameArgs {
     /// The container, by name or id
@@ -15,31 +15,31 @@ pub(crate) struct RenameArgs {
     pub(crate) name: String,
 }
 
-/// Change limits and the restart policy of containers; other settings stay
+/// Update the resource limits and restart policy of containers; other settings are unchanged
 #[derive(Debug, Clone, Args)]
 pub(crate) struct UpdateContainerArgs {
     /// Containers, by name or id
     #[arg(required = true, value_name = "CONTAINER")]
     pub(crate) containers: Vec<String>,
-    /// Limit of memory, such as 512m
+    /// Memory limit, such as 512m
     #[arg(short, long, value_name = "SIZE")]
     pub(crate) memory: Option<String>,
-    /// Limit of memory and swap together; -1 is none
+    /// Limit on memory plus swap; -1 for unlimited
     #[arg(long, value_name = "SIZE", allow_hyphen_values = true)]
     pub(crate) memory_swap: Option<String>,
-    /// Memory that is kept when the host runs short
+    /// Memory soft limit, reserved when the host is low on memory
     #[arg(long, value_name = "SIZE")]
     pub(crate) memory_reservation: Option<String>,
     /// Number of CPUs, such as 0.5
     #[arg(long, value_name = "N")]
     pub(crate) cpus: Option<String>,
-    /// Weight against other containers
+    /// CPU weight relative to other containers
     #[arg(short, long, value_name = "N")]
     pub(crate) cpu_shares: Option<i64>,
-    /// Microseconds of a scheduler period
+    /// CPU scheduler (CFS) period in microseconds
     #[arg(long, value_name = "N")]
     pub(crate) cpu_period: Option<i64>,
-    /// Microseconds of CPU in each period
+    /// CPU quota per period in microseconds
     #[arg(long, value_name = "N", allow_hyphen_values = true)]
     pub(crate) cpu_quota: Option<i64>,
     /// CPUs to use, such as 0-2,7
@@ -48,20 +48,20 @@ pub(crate) struct UpdateContainerArgs {
     /// Memory nodes to use
     #[arg(long, value_name = "LIST")]
     pub(crate) cpuset_mems: Option<String>,
-    /// Number of processes; -1 is no limit
+    /// Maximum number of processes; -1 for unlimited
     #[arg(long, value_name = "N", allow_hyphen_values = true)]
     pub(crate) pids_limit: Option<i64>,
-    /// What happens when the container ends: no, on-failure, on-failure:N, always, unless-stopped
+    /// Restart policy: no, on-failure, on-failure:N, always, unless-stopped
     #[arg(long, value_name = "POLICY")]
     pub(crate) restart: Option<String>,
 }
 
-/// Show what ports of a container are published, and where
+/// List a container's published ports and their host addresses
 #[derive(Debug, Clone, Args)]
 pub(crate) struct PortArgs {
     /// The container, by name or id
     pub(crate) container: String,
-    /// Only where this one is
+    /// Show only the mapping of this port
     #[arg(value_name = "PORT[/PROTO]")]
     pub(crate) port: Option<String>,
 }
@@ -74,19 +74,19 @@ pub(crate) struct PortArgs {
 /// Example: berth cp web:/etc/hosts . ; berth cp page.html web:/www/
 #[derive(Debug, Clone, Args)]
 pub(crate) struct CpArgs {
-    /// What to copy
+    /// Source path
     #[arg(value_name = "SOURCE", allow_hyphen_values = true)]
     pub(crate) from: String,
-    /// Where to
+    /// Destination path
     #[arg(value_name = "TARGET", allow_hyphen_values = true)]
     pub(crate) to: String,
-    /// Keep the owners of the files, as far as permitted
+    /// Preserve file ownership where permitted
     #[arg(short, long)]
     pub(crate) archive: bool,
-    /// If the source is a link, copy its target
+    /// If the source is a symlink, copy its target
     #[arg(short = 'L', long)]
     pub(crate) follow_link: bool,
-    /// For docker's scripts: there is no output to silence
+    /// Accepted for docker compatibility: there is no output to suppress
     #[arg(short, long, hide = true)]
     pub(crate) quiet: bool,
 }
@@ -98,7 +98,7 @@ pub(crate) struct DiffArgs {
     pub(crate) container: String,
 }
 
-/// Write all files of a container as a tar archive
+/// Export a container's file system as a tar archive
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ExportContainerArgs {
     /// The container, by name or id
@@ -110,7 +110,7 @@ pub(crate) struct ExportContainerArgs {
     _output: FileOutput,
 }
 
-/// Make an image from a container and print its id
+/// Create an image from a container and print its ID
 #[derive(Debug, Clone, Args)]
 pub(crate) struct CommitArgs {
     /// The container, by name or id
@@ -118,21 +118,21 @@ pub(crate) struct CommitArgs {
     /// The image's name
     #[arg(value_name = "NAME[:TAG]")]
     pub(crate) reference: Option<String>,
-    /// Who made it
+    /// Author of the image
     #[arg(short, long)]
     pub(crate) author: Option<String>,
-    /// A setting in the words of a Dockerfile
+    /// Apply a Dockerfile instruction to the image
     #[arg(short, long, value_name = "INSTRUCTION")]
     pub(crate) change: Vec<String>,
-    /// A remark to keep with the image
+    /// Commit message for the image
     #[arg(short, long)]
     pub(crate) message: Option<String>,
-    /// Whether the container is paused meanwhile
+    /// Pause the container during the commit
     #[arg(short, long, value_name = "YES", default_value_t = true, action = ArgAction::Set, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     pub(crate) pause: bool,
 }
 
-/// Give an image one more name
+/// Add a tag to an image
 #[derive(Debug, Clone, Args)]
 pub(crate) struct TagArgs {
     /// The image, by name or id

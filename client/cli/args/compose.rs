@@ -1,4 +1,4 @@
-//! `berth compose`; names and meanings are docker-compose's.
+//! Flags of `berth compose`; names and meanings match docker-compose's.
 
 use std::path::PathBuf;
 
@@ -12,8 +12,9 @@ use super::compose_run::{ComposeExecArgs, ComposeRunArgs};
 
 /// Run the services of a compose file.
 ///
-/// The file is compose.yaml or docker-compose.yml, here or in a folder above, with its override file. docker-compose sees the same
-/// projects, and either program can change what the other has started.
+/// The file is compose.yaml or docker-compose.yml in the current or a parent directory, plus its override
+/// file. docker-compose sees the same projects, and either program can manage containers started by the
+/// other.
 ///
 /// Example: berth compose up -d && berth compose ps && berth compose down
 #[derive(Debug, Clone, Args)]
@@ -21,19 +22,19 @@ pub(crate) struct ComposeArgs {
     /// A compose file; later ones override earlier ones, and - is standard input
     #[arg(short, long = "file", value_name = "FILE")]
     pub(crate) files: Vec<PathBuf>,
-    /// The project's name; that of its folder unless given
+    /// Project name; defaults to the name of the project directory
     #[arg(short, long, value_name = "NAME")]
     pub(crate) project_name: Option<String>,
-    /// Where relative paths begin; the folder of the first file unless given
+    /// Base directory for relative paths; defaults to the directory of the first file
     #[arg(long, value_name = "DIR")]
     pub(crate) project_directory: Option<PathBuf>,
-    /// A file with variables, instead of .env
+    /// Environment file to use instead of .env
     #[arg(long = "env-file", value_name = "FILE")]
     pub(crate) env_files: Vec<PathBuf>,
     /// Include the services of this profile
     #[arg(long = "profile", value_name = "NAME")]
     pub(crate) profiles: Vec<String>,
-    /// Colours and lines that change: never, always or auto
+    /// When to print ANSI colours and control codes: never, always or auto
     #[arg(long, value_name = "WHEN", value_parser = ["never", "always", "auto"])]
     pub(crate) ansi: Option<String>,
     /// The same as --ansi never
@@ -49,7 +50,7 @@ pub(crate) struct ComposeArgs {
     pub(crate) command: ComposeCommand,
 }
 
-/// What to do with a project.
+/// Subcommands of `berth compose`.
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum ComposeCommand {
     Up(Box<UpArgs>),
@@ -73,7 +74,7 @@ pub(crate) enum ComposeCommand {
     Rm(ComposeRmArgs),
     /// Pause services
     Pause(ServicesArgs),
-    /// Continue paused services
+    /// Resume paused services
     Unpause(ServicesArgs),
     Wait(ComposeWaitArgs),
     Scale(ScaleArgs),
@@ -83,7 +84,7 @@ pub(crate) enum ComposeCommand {
     Top(ServicesArgs),
     Port(ComposePortArgs),
     Events(ComposeEventsArgs),
-    /// Print all projects that the engine has
+    /// List all projects on the engine
     Ls(ProjectsArgs),
     Version(ComposeVersionArgs),
 }
@@ -91,18 +92,18 @@ pub(crate) enum ComposeCommand {
 /// Services by name.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ServicesArgs {
-    /// Services; all unless given
+    /// Services; defaults to all
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
 }
 
-/// Create and start the services of the files.
+/// Create and start the project's services.
 ///
 /// Services that have not changed keep their containers. In the foreground it shows the output of all services, and Ctrl-C stops
 /// them.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct UpArgs {
-    /// Services, with their dependencies; all unless given
+    /// Services, with their dependencies; defaults to all
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
     /// Leave the services running in the background
@@ -110,36 +111,36 @@ pub(crate) struct UpArgs {
     pub(crate) detach: bool,
     #[command(flatten)]
     pub(crate) making: CreationArgs,
-    /// Leave out dependencies of the named services
+    /// Skip dependencies of the named services
     #[arg(long)]
     pub(crate) no_deps: bool,
-    /// Make and start nothing but the containers
+    /// Create the containers without starting them
     #[arg(long, conflicts_with = "detach")]
     pub(crate) no_start: bool,
-    /// Return when all services run, and are healthy if they have a health check
+    /// Wait until all services are running, and healthy if they have a health check
     #[arg(long)]
     pub(crate) wait: bool,
-    /// Longest time to wait, in seconds
+    /// Timeout for --wait, in seconds
     #[arg(long, value_name = "SECONDS", requires = "wait")]
     pub(crate) wait_timeout: Option<u64>,
-    /// Stop all when one container ends
+    /// Stop all containers when one exits
     #[arg(long, conflicts_with = "detach")]
     pub(crate) abort_on_container_exit: bool,
-    /// The same, and end with the exit code of this service
+    /// Like --abort-on-container-exit, and exit with this service's exit code
     #[arg(long, value_name = "SERVICE", conflicts_with = "detach")]
     pub(crate) exit_code_from: Option<String>,
-    /// Seconds from a stop signal to the kill
+    /// Seconds between the stop signal and SIGKILL
     #[arg(short, long, value_name = "SECONDS")]
     pub(crate) timeout: Option<i64>,
-    /// Show times before the lines
+    /// Show timestamps
     #[arg(long)]
     pub(crate) timestamps: bool,
-    /// Show the lines without names before them
+    /// Do not prefix log lines with container names
     #[arg(long)]
     pub(crate) no_log_prefix: bool,
 }
 
-/// How containers are made, for `up` and `create`.
+/// Container creation flags shared by `up` and `create`.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct CreationArgs {
     /// Build images first, even if they exist
@@ -148,7 +149,7 @@ pub(crate) struct CreationArgs {
     /// Do not build missing images
     #[arg(long, conflicts_with = "build")]
     pub(crate) no_build: bool,
-    /// When to pull images: always, missing or never; as the files say unless given
+    /// When to pull images: always, missing or never; defaults to the compose file's policy
     #[arg(long, value_name = "WHEN", value_parser = ["always", "missing", "never"])]
     pub(crate) pull: Option<String>,
     /// Pull without showing progress
@@ -166,7 +167,7 @@ pub(crate) struct CreationArgs {
     /// Give new containers new anonymous volumes
     #[arg(short = 'V', long)]
     pub(crate) renew_anon_volumes: bool,
-    /// Remove containers of services that the files no longer have
+    /// Remove containers of services that are no longer in the compose files
     #[arg(long)]
     pub(crate) remove_orphans: bool,
     /// Number of containers of a service
@@ -177,7 +178,7 @@ pub(crate) struct CreationArgs {
 /// Create the containers without starting them.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct CreateArgs {
-    /// Services, with their dependencies; all unless given
+    /// Services, with their dependencies; defaults to all
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
     #[command(flatten)]
@@ -187,19 +188,19 @@ pub(crate) struct CreateArgs {
 /// Stop and remove containers and networks.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct DownArgs {
-    /// Services; all unless given
+    /// Services; defaults to all
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
     /// Remove volumes, too
     #[arg(short, long)]
     pub(crate) volumes: bool,
-    /// Remove images, too: all, or local for built images without a name in the files
+    /// Also remove images: all, or local for built images that the compose files do not name
     #[arg(long, value_name = "WHICH", value_parser = ["all", "local"])]
     pub(crate) rmi: Option<String>,
-    /// Remove containers of services that the files no longer have
+    /// Remove containers of services that are no longer in the compose files
     #[arg(long)]
     pub(crate) remove_orphans: bool,
-    /// Seconds from a stop signal to the kill
+    /// Seconds between the stop signal and SIGKILL
     #[arg(short, long, value_name = "SECONDS")]
     pub(crate) timeout: Option<i64>,
 }
@@ -207,31 +208,31 @@ pub(crate) struct DownArgs {
 /// Print the containers of a project.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ComposePsArgs {
-    /// Services; all unless given
+    /// Services; defaults to all
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
-    /// Also those that do not run
+    /// Include containers that are not running
     #[arg(short, long)]
     pub(crate) all: bool,
-    /// Only ids
+    /// Print only IDs
     #[arg(short, long)]
     pub(crate) quiet: bool,
-    /// Only the names of services
+    /// Print only service names
     #[arg(long = "services", id = "names")]
     pub(crate) names: bool,
-    /// table, json for a document on each line, or a template in Go's words
+    /// Output format: table, json (one document per line), or a Go template
     #[arg(long = "format", value_name = "FORMAT")]
     pub(crate) template: Option<String>,
-    /// Only those in this state: created, running, paused, restarting, removing, exited or dead
+    /// Filter by state: created, running, paused, restarting, removing, exited or dead
     #[arg(long, value_name = "STATE", value_parser = STATES)]
     pub(crate) status: Vec<String>,
-    /// The same as status=STATE
+    /// Filter by state, like --status
     #[arg(long, value_name = "status=STATE")]
     pub(crate) filter: Option<String>,
-    /// Show ids and commands whole
+    /// Do not truncate IDs and commands
     #[arg(long)]
     pub(crate) no_trunc: bool,
-    /// For docker-compose's scripts: containers of removed services are always shown
+    /// Accepted for docker-compose compatibility: containers of removed services are always shown
     #[arg(long, hide = true)]
     pub(crate) orphans: bool,
 }
@@ -250,7 +251,7 @@ const STATES: [&str; 7] = [
 /// Print the output of services.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ComposeLogsArgs {
-    /// Services; all unless given
+    /// Services; defaults to all
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
     /// Follow the output
@@ -259,19 +260,19 @@ pub(crate) struct ComposeLogsArgs {
     /// Number of lines from the end of each log, or all
     #[arg(short = 'n', long, value_name = "LINES", default_value = "all")]
     pub(crate) tail: String,
-    /// Show times before the lines
+    /// Show timestamps
     #[arg(short, long)]
     pub(crate) timestamps: bool,
-    /// From this time on: a date, Unix seconds, or an age such as 10m
+    /// Show logs since this time: a date, Unix seconds, or an age such as 10m
     #[arg(long, value_name = "TIME")]
     pub(crate) since: Option<String>,
-    /// Up to this time
+    /// Show logs until this time
     #[arg(long, value_name = "TIME")]
     pub(crate) until: Option<String>,
-    /// Show the lines without names before them
+    /// Do not prefix log lines with container names
     #[arg(long)]
     pub(crate) no_log_prefix: bool,
-    /// For docker-compose's scripts: names have a colour on terminals only
+    /// Accepted for docker-compose compatibility: names are coloured only on terminals
     #[arg(long, hide = true)]
     pub(crate) no_color: bool,
 }
@@ -279,16 +280,16 @@ pub(crate) struct ComposeLogsArgs {
 /// Build the images of services.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ComposeBuildArgs {
-    /// Services; all unless given
+    /// Services; defaults to all
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
     /// Do not use the build cache
     #[arg(long)]
     pub(crate) no_cache: bool,
-    /// Pull base images even if they are here
+    /// Pull base images even if they exist locally
     #[arg(long)]
     pub(crate) pull: bool,
-    /// A value for an ARG; without one it is taken from the environment
+    /// Set a build argument (ARG); without VALUE it is taken from the environment
     #[arg(long, value_name = "NAME[=VALUE]")]
     pub(crate) build_arg: Vec<String>,
     /// Print no build output
@@ -299,7 +300,7 @@ pub(crate) struct ComposeBuildArgs {
 /// Pull the images of services.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ComposePullArgs {
-    /// Services; all unless given
+    /// Services; defaults to all
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
     /// Include dependencies
@@ -313,36 +314,36 @@ pub(crate) struct ComposePullArgs {
     pub(crate) quiet: bool,
 }
 
-/// Print the files as one, with all variables replaced, or report errors.
+/// Print the merged compose files with variables interpolated, or report errors.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ConfigArgs {
-    /// Only check the files
+    /// Only validate the files
     #[arg(short, long)]
     pub(crate) quiet: bool,
-    /// Only the names of services
+    /// Print only service names
     #[arg(long)]
     pub(crate) services: bool,
-    /// Only the names of volumes
+    /// Print only volume names
     #[arg(long)]
     pub(crate) volumes: bool,
-    /// Only the names of networks
+    /// Print only network names
     #[arg(long)]
     pub(crate) networks: bool,
-    /// Only the images
+    /// Print only image names
     #[arg(long)]
     pub(crate) images: bool,
-    /// yaml or json
+    /// Output format: yaml or json
     #[arg(long = "format", value_name = "FORMAT", value_parser = ["yaml", "json"])]
     pub(crate) shape: Option<String>,
 }
 
-/// Stop services, and for restart start them again.
+/// Stop or restart services.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ComposeStopArgs {
-    /// Services; all unless given
+    /// Services; defaults to all
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
-    /// Seconds from the stop signal to the kill
+    /// Seconds between the stop signal and SIGKILL
     #[arg(short, long, value_name = "SECONDS")]
     pub(crate) timeout: Option<i64>,
 }
@@ -350,42 +351,42 @@ pub(crate) struct ComposeStopArgs {
 /// Send a signal to services.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ComposeKillArgs {
-    /// Services; all unless given
+    /// Services; defaults to all
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
-    /// The signal, by name or number; SIGKILL unless given
+    /// Signal name or number; defaults to SIGKILL
     #[arg(short, long, value_name = "SIGNAL")]
     pub(crate) signal: Option<String>,
 }
 
-/// Remove containers that do not run.
+/// Remove stopped containers.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ComposeRmArgs {
-    /// Services; all unless given
+    /// Services; defaults to all
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
-    /// Stop them first
+    /// Stop the containers first
     #[arg(short, long)]
     pub(crate) stop: bool,
-    /// Remove their volumes that have no name
+    /// Also remove anonymous volumes
     #[arg(short, long)]
     pub(crate) volumes: bool,
-    /// Do not ask; without a terminal there is no question
+    /// Do not prompt for confirmation; there is no prompt without a terminal
     #[arg(short, long)]
     pub(crate) force: bool,
 }
 
-/// Print where a port of a service is on the host.
+/// Print the host address of a service's published port.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ComposePortArgs {
     /// The service
     pub(crate) service: String,
-    /// The port in its container
+    /// Container port
     pub(crate) port: u16,
     /// tcp or udp
     #[arg(long, value_name = "NAME", default_value = "tcp")]
     pub(crate) protocol: String,
-    /// Which one of its containers; the first unless given
+    /// Index of the service's container; defaults to the first
     #[arg(long, value_name = "NUMBER")]
     pub(crate) index: Option<u32>,
 }
@@ -393,10 +394,10 @@ pub(crate) struct ComposePortArgs {
 /// Print events of the containers of a project until Ctrl-C.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ComposeEventsArgs {
-    /// Services; all unless given
+    /// Services; defaults to all
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
-    /// A JSON document on each line
+    /// Print one JSON document per line
     #[arg(long)]
     pub(crate) json: bool,
 }
@@ -407,7 +408,7 @@ pub(crate) struct ProjectsArgs {
     /// Include projects without running containers
     #[arg(short, long)]
     pub(crate) all: bool,
-    /// Only names
+    /// Print only project names
     #[arg(short, long)]
     pub(crate) quiet: bool,
 }

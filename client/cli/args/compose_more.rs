@@ -1,13 +1,13 @@
-//! Commands of `berth compose` beside those that bring a project up and down.
+//! Flags of the auxiliary `berth compose` commands: push, images, wait, scale, cp, stats and version.
 
 use clap::Args;
 
 /// Push the images of services to their registries.
 ///
-/// Pushes images that are built and have a name in the file, with their further tags.
+/// Pushes built images that are named in the compose file, including their additional tags.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ComposePushArgs {
-    /// Services; all unless given
+    /// Services; defaults to all
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
     /// Include dependencies
@@ -21,21 +21,21 @@ pub(crate) struct ComposePushArgs {
     pub(crate) quiet: bool,
 }
 
-/// Print the images that the containers of a project have.
+/// List the images used by a project's containers.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ComposeImagesArgs {
-    /// Services; all unless given
+    /// Services; defaults to all
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
-    /// Only ids
+    /// Print only IDs
     #[arg(short, long)]
     pub(crate) quiet: bool,
-    /// table or json
+    /// Output format: table or json
     #[arg(long = "format", value_name = "FORMAT", value_parser = ["table", "json"])]
     pub(crate) shape: Option<String>,
 }
 
-/// Wait until a container of these services ends, and end with its exit code.
+/// Wait until a container of these services exits, and return its exit code.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ComposeWaitArgs {
     /// Services
@@ -46,15 +46,15 @@ pub(crate) struct ComposeWaitArgs {
     pub(crate) down_project: bool,
 }
 
-/// Give services another number of containers.
+/// Change the number of containers of services.
 ///
 /// Example: berth compose scale web=3 worker=2
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ScaleArgs {
-    /// Services with their numbers
+    /// Services with their replica counts
     #[arg(required = true, value_name = "SERVICE=NUMBER")]
     pub(crate) services: Vec<String>,
-    /// Leave out dependencies of the named services
+    /// Skip dependencies of the named services
     #[arg(long)]
     pub(crate) no_deps: bool,
 }
@@ -64,22 +64,22 @@ pub(crate) struct ScaleArgs {
 /// Example: berth compose cp tests:/report ./report
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ComposeCpArgs {
-    /// What to copy: SERVICE:PATH, a path here, or - for an archive
+    /// Source: SERVICE:PATH, a local path, or - for an archive
     #[arg(value_name = "SOURCE", allow_hyphen_values = true)]
     pub(crate) from: String,
-    /// The target; for a service, all of its containers
+    /// Destination; for a service, all of its containers
     #[arg(value_name = "TARGET", allow_hyphen_values = true)]
     pub(crate) to: String,
-    /// Which one of its containers
+    /// Index of the service's container
     #[arg(long, value_name = "NUMBER")]
     pub(crate) index: Option<u32>,
-    /// Containers of run, too
+    /// Include containers created by `compose run`
     #[arg(long)]
     pub(crate) all: bool,
-    /// Keep the owners of the files, as far as permitted
+    /// Preserve file ownership where permitted
     #[arg(short, long)]
     pub(crate) archive: bool,
-    /// If the source is a link, copy its target
+    /// If the source is a symlink, copy its target
     #[arg(short = 'L', long)]
     pub(crate) follow_link: bool,
 }
@@ -87,13 +87,13 @@ pub(crate) struct ComposeCpArgs {
 /// Show how much CPU and memory the containers of a project use.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ComposeStatsArgs {
-    /// A service; all unless given
+    /// Service; defaults to all
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
-    /// For docker-compose's scripts: it always prints once
+    /// Accepted for docker-compose compatibility: statistics are always printed once
     #[arg(long)]
     pub(crate) no_stream: bool,
-    /// The output, as one of docker's templates
+    /// Format the output with a Go template, as in docker
     #[arg(long = "format", value_name = "TEMPLATE")]
     pub(crate) template: Option<String>,
 }
@@ -101,10 +101,10 @@ pub(crate) struct ComposeStatsArgs {
 /// Print the corresponding version of docker-compose.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ComposeVersionArgs {
-    /// Only the number
+    /// Print only the version number
     #[arg(long)]
     pub(crate) short: bool,
-    /// pretty or json
+    /// Output format: pretty or json
     #[arg(short = 'f', long = "format", value_name = "FORMAT", value_parser = ["pretty", "json"])]
     pub(crate) shape: Option<String>,
 }

@@ -4,20 +4,20 @@ use clap::Args;
 
 /// Run a command in a running container of a service.
 ///
-/// With a terminal, if there is one here. The exit code is that of the command.
+/// Allocates a TTY when run from a terminal. Exits with the command's exit code.
 #[derive(Debug, Clone, Args)]
 #[command(override_usage = "berth compose exec [OPTIONS] SERVICE COMMAND [ARGUMENT]...")]
 pub(crate) struct ComposeExecArgs {
     /// The service, then the command and its arguments
     #[arg(required = true, trailing_var_arg = true, value_name = "SERVICE COMMAND", num_args = 2..)]
     words: Vec<String>,
-    /// No terminal for the command
+    /// Do not allocate a TTY
     #[arg(short = 'T', long = "no-TTY", alias = "no-tty")]
     pub(crate) no_tty: bool,
-    /// Leave the command alone and return at once
+    /// Run the command in the background
     #[arg(short, long)]
     pub(crate) detach: bool,
-    /// Set a variable of the environment; NAME alone takes it from here
+    /// Set an environment variable; NAME alone copies it from the current environment
     #[arg(short, long, value_name = "NAME=VALUE")]
     pub(crate) env: Vec<String>,
     /// Working directory
@@ -26,10 +26,10 @@ pub(crate) struct ComposeExecArgs {
     /// User and group, by name or number
     #[arg(short, long, value_name = "USER[:GROUP]")]
     pub(crate) user: Option<String>,
-    /// All rights of the host
+    /// Grant full host privileges
     #[arg(long)]
     pub(crate) privileged: bool,
-    /// Which one of its containers; the first unless given
+    /// Index of the service's container; defaults to the first
     #[arg(long, value_name = "NUMBER")]
     pub(crate) index: Option<u32>,
 }
@@ -52,22 +52,22 @@ impl ComposeExecArgs {
 #[derive(Debug, Clone, Default, Args)]
 #[command(override_usage = "berth compose run [OPTIONS] SERVICE [COMMAND] [ARGUMENT]...")]
 pub(crate) struct ComposeRunArgs {
-    /// The service, then the command and its arguments; the service's unless given
+    /// The service, then the command and its arguments; defaults to the service's command
     #[arg(required = true, trailing_var_arg = true, value_name = "SERVICE [COMMAND]")]
     words: Vec<String>,
-    /// Remove the container when it ends
+    /// Remove the container when it exits
     #[arg(long)]
     pub(crate) rm: bool,
     /// Run in the background and print the container's name
     #[arg(short, long)]
     pub(crate) detach: bool,
-    /// No terminal for the command
+    /// Do not allocate a TTY
     #[arg(short = 'T', long = "no-TTY", alias = "no-tty")]
     pub(crate) no_tty: bool,
-    /// Do not start services that it needs
+    /// Do not start the service's dependencies
     #[arg(long)]
     pub(crate) no_deps: bool,
-    /// Build the image first, though it is here
+    /// Build the image first, even if it exists
     #[arg(long)]
     pub(crate) build: bool,
     /// The container's name
@@ -76,10 +76,10 @@ pub(crate) struct ComposeRunArgs {
     /// Run this instead of the service's entrypoint
     #[arg(long, value_name = "COMMAND")]
     pub(crate) entrypoint: Option<String>,
-    /// Set a variable of the environment; NAME alone takes it from here
+    /// Set an environment variable; NAME alone copies it from the current environment
     #[arg(short, long, value_name = "NAME=VALUE")]
     pub(crate) env: Vec<String>,
-    /// A label
+    /// Set a label on the container
     #[arg(short, long, value_name = "KEY=VALUE")]
     pub(crate) label: Vec<String>,
     /// Publish a port of the container on the host
@@ -88,10 +88,10 @@ pub(crate) struct ComposeRunArgs {
     /// Publish the ports of the service
     #[arg(short = 'P', long)]
     pub(crate) service_ports: bool,
-    /// Call it as its service in the networks
+    /// Use the service's network aliases
     #[arg(long)]
     pub(crate) use_aliases: bool,
-    /// One more mount
+    /// Add a mount
     #[arg(short, long, value_name = "SOURCE:TARGET[:MODE]")]
     pub(crate) volume: Vec<String>,
     /// Working directory
@@ -100,10 +100,10 @@ pub(crate) struct ComposeRunArgs {
     /// User and group, by name or number
     #[arg(short, long, value_name = "USER[:GROUP]")]
     pub(crate) user: Option<String>,
-    /// One more right
+    /// Add a Linux capability
     #[arg(long, value_name = "CAPABILITY")]
     pub(crate) cap_add: Vec<String>,
-    /// One right less
+    /// Drop a Linux capability
     #[arg(long, value_name = "CAPABILITY")]
     pub(crate) cap_drop: Vec<String>,
 }

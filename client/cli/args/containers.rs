@@ -1,4 +1,4 @@
-//! Flags of the commands that speak to the engine; names and meanings are docker's.
+//! Flags of the container and image commands; names and meanings match docker's.
 
 use std::path::PathBuf;
 
@@ -8,9 +8,9 @@ use super::run::ExtraRunArgs;
 
 /// Run a command in a new container.
 ///
-/// In the foreground its output is printed as it comes and its exit code is that of the command; SIGINT, SIGTERM,
-/// SIGHUP and SIGQUIT go to the container. Exit code 125 is a refusal of the engine, 126 a command that cannot be run,
-/// 127 one that is not there.
+/// In the foreground, output is streamed and the exit code is the command's; SIGINT, SIGTERM, SIGHUP and
+/// SIGQUIT are forwarded to the container. Exit code 125 means an engine error, 126 that the command cannot
+/// be executed, 127 that it was not found.
 ///
 /// Example: berth run -d --name web -p 8000:80 app httpd -f -p 80
 #[derive(Debug, Clone, Default, Args)]
@@ -19,7 +19,7 @@ use super::run::ExtraRunArgs;
     override_usage = "berth run [OPTIONS] IMAGE [COMMAND] [ARGUMENT]..."
 )]
 pub(crate) struct RunArgs {
-    /// The image, then the command and its arguments; those of the image unless given
+    /// The image, then the command and its arguments; defaults to the image's command
     #[arg(required = true, trailing_var_arg = true, value_name = "IMAGE [COMMAND]")]
     words: Vec<String>,
     /// Print help
@@ -29,19 +29,19 @@ pub(crate) struct RunArgs {
     /// Run in the background and print the container's id
     #[arg(short, long)]
     pub(crate) detach: bool,
-    /// Remove the container when it ends
+    /// Remove the container when it exits
     #[arg(long)]
     pub(crate) rm: bool,
-    /// The container's name; it is registered under it
+    /// Container name, also used for service registration
     #[arg(long)]
     pub(crate) name: Option<String>,
-    /// Keep standard input open and send this command's to it
+    /// Keep standard input open and forward it to the container
     #[arg(short, long)]
     pub(crate) interactive: bool,
-    /// A terminal for the container
+    /// Allocate a TTY
     #[arg(short, long)]
     pub(crate) tty: bool,
-    /// Keys that leave its terminal without ending it; ctrl-p,ctrl-q unless given
+    /// Key sequence for detaching from the container; defaults to ctrl-p,ctrl-q
     #[arg(long, value_name = "KEYS")]
     pub(crate) detach_keys: Option<String>,
     /// Write the container's id into a file that must not exist
@@ -51,7 +51,7 @@ pub(crate) struct RunArgs {
     /// Run this instead of the image's entrypoint
     #[arg(long, value_name = "COMMAND", help_heading = "Process")]
     pub(crate) entrypoint: Option<String>,
-    /// Set a variable of the environment; NAME alone takes it from here
+    /// Set an environment variable; NAME alone copies it from the current environment
     #[arg(short, long, value_name = "NAME=VALUE", help_heading = "Process")]
     pub(crate) env: Vec<String>,
     /// Read variables from a file
@@ -63,22 +63,22 @@ pub(crate) struct RunArgs {
     /// User and group, by name or number
     #[arg(short, long, value_name = "USER[:GROUP]", help_heading = "Process")]
     pub(crate) user: Option<String>,
-    /// One more group of the process
+    /// Add a supplementary group
     #[arg(long, value_name = "GROUP", help_heading = "Process")]
     pub(crate) group_add: Vec<String>,
-    /// A label
+    /// Set a label on the container
     #[arg(short, long, value_name = "KEY=VALUE", help_heading = "Process")]
     pub(crate) label: Vec<String>,
     /// Signal that stops the container
     #[arg(long, value_name = "SIGNAL", help_heading = "Process")]
     pub(crate) stop_signal: Option<String>,
-    /// Seconds from the stop signal to the kill
+    /// Seconds between the stop signal and SIGKILL
     #[arg(long, value_name = "SECONDS", help_heading = "Process")]
     pub(crate) stop_timeout: Option<i64>,
-    /// A small init process as pid 1
+    /// Run a small init process as PID 1
     #[arg(long, help_heading = "Process")]
     pub(crate) init: bool,
-    /// What happens when the container ends: no, on-failure, on-failure:N, always, unless-stopped
+    /// Restart policy: no, on-failure, on-failure:N, always, unless-stopped
     #[arg(long, value_name = "POLICY", help_heading = "Process")]
     pub(crate) restart: Option<String>,
 
@@ -99,7 +99,7 @@ pub(crate) struct RunArgs {
     /// bridge, none, host, container:NAME or a network by name
     #[arg(long, visible_alias = "net", value_name = "NETWORK", help_heading = "Network")]
     pub(crate) network: Option<String>,
-    /// One more name in the network
+    /// Add a network alias
     #[arg(
         long,
         visible_alias = "net-alias",
@@ -107,16 +107,16 @@ pub(crate) struct RunArgs {
         help_heading = "Network"
     )]
     pub(crate) network_alias: Vec<String>,
-    /// The container's address in a network with a chosen subnet
+    /// Static IPv4 address, in a network with a user-configured subnet
     #[arg(long, value_name = "ADDRESS", help_heading = "Network")]
     pub(crate) ip: Option<String>,
-    /// The same for IPv6
+    /// Static IPv6 address, in a network with a user-configured subnet
     #[arg(long, value_name = "ADDRESS", help_heading = "Network")]
     pub(crate) ip6: Option<String>,
-    /// The container's hardware address
+    /// The container's MAC address
     #[arg(long, value_name = "MAC", help_heading = "Network")]
     pub(crate) mac_address: Option<String>,
-    /// Know another container by a name
+    /// Link to another container, optionally under an alias
     #[arg(long, value_name = "NAME[:ALIAS]", help_heading = "Network")]
     pub(crate) link: Vec<String>,
     /// The container's host name
@@ -125,7 +125,7 @@ pub(crate) struct RunArgs {
     /// The container's domain name
     #[arg(long, value_name = "NAME", help_heading = "Network")]
     pub(crate) domainname: Option<String>,
-    /// One more line of /etc/hosts
+    /// Add an /etc/hosts entry
     #[arg(long, value_name = "NAME:IP", help_heading = "Network")]
     pub(crate) add_host: Vec<String>,
     /// Name servers of the container
@@ -152,17 +152,17 @@ pub(crate) struct RunArgs {
     /// Mount a tmpfs
     #[arg(long, value_name = "DIR[:OPTIONS]", help_heading = "Files")]
     pub(crate) tmpfs: Vec<String>,
-    /// Nothing below / can be written
+    /// Mount the root file system read-only
     #[arg(long, help_heading = "Files")]
     pub(crate) read_only: bool,
     /// Size of /dev/shm, such as 64m
     #[arg(long, value_name = "SIZE", help_heading = "Files")]
     pub(crate) shm_size: Option<String>,
 
-    /// Limit of memory, such as 512m
+    /// Memory limit, such as 512m
     #[arg(short, long, value_name = "SIZE", help_heading = "Limits")]
     pub(crate) memory: Option<String>,
-    /// Limit of memory and swap together; -1 is none
+    /// Limit on memory plus swap; -1 for unlimited
     #[arg(
         long,
         value_name = "SIZE",
@@ -170,19 +170,19 @@ pub(crate) struct RunArgs {
         help_heading = "Limits"
     )]
     pub(crate) memory_swap: Option<String>,
-    /// Memory that is kept when the host runs short
+    /// Memory soft limit, reserved when the host is low on memory
     #[arg(long, value_name = "SIZE", help_heading = "Limits")]
     pub(crate) memory_reservation: Option<String>,
     /// Number of CPUs, such as 0.5
     #[arg(long, value_name = "N", help_heading = "Limits")]
     pub(crate) cpus: Option<String>,
-    /// Weight against other containers
+    /// CPU weight relative to other containers
     #[arg(short, long, value_name = "N", help_heading = "Limits")]
     pub(crate) cpu_shares: Option<i64>,
-    /// Microseconds of a scheduler period
+    /// CPU scheduler (CFS) period in microseconds
     #[arg(long, value_name = "N", help_heading = "Limits")]
     pub(crate) cpu_period: Option<i64>,
-    /// Microseconds of CPU in each period
+    /// CPU quota per period in microseconds
     #[arg(long, value_name = "N", allow_hyphen_values = true, help_heading = "Limits")]
     pub(crate) cpu_quota: Option<i64>,
     /// CPUs to use, such as 0-2,7
@@ -191,48 +191,48 @@ pub(crate) struct RunArgs {
     /// Memory nodes to use
     #[arg(long, value_name = "LIST", help_heading = "Limits")]
     pub(crate) cpuset_mems: Option<String>,
-    /// Number of processes; -1 is no limit
+    /// Maximum number of processes; -1 for unlimited
     #[arg(long, value_name = "N", allow_hyphen_values = true, help_heading = "Limits")]
     pub(crate) pids_limit: Option<i64>,
     /// A resource limit of the process
     #[arg(long, value_name = "NAME=SOFT[:HARD]", help_heading = "Limits")]
     pub(crate) ulimit: Vec<String>,
-    /// Preference of the kernel when memory runs out, -1000 to 1000
+    /// OOM score adjustment, -1000 to 1000
     #[arg(long, value_name = "N", allow_hyphen_values = true, help_heading = "Limits")]
     pub(crate) oom_score_adj: Option<i64>,
-    /// A setting of the kernel for this container
+    /// Set a kernel parameter (sysctl) for this container
     #[arg(long, value_name = "NAME=VALUE", help_heading = "Limits")]
     pub(crate) sysctl: Vec<String>,
 
-    /// Give a device of the host
-    #[arg(long, value_name = "DEVICE[:DIR[:rwm]]", help_heading = "Rights")]
+    /// Add a host device
+    #[arg(long, value_name = "DEVICE[:DIR[:rwm]]", help_heading = "Privileges")]
     pub(crate) device: Vec<String>,
-    /// Allow a kind of device, such as 'c 10:200 rwm'
-    #[arg(long, value_name = "RULE", help_heading = "Rights")]
+    /// Add a device cgroup rule, such as 'c 10:200 rwm'
+    #[arg(long, value_name = "RULE", help_heading = "Privileges")]
     pub(crate) device_cgroup_rule: Vec<String>,
-    /// Whose processes it sees: host or container:NAME
-    #[arg(long, value_name = "MODE", help_heading = "Rights")]
+    /// PID namespace: host or container:NAME
+    #[arg(long, value_name = "MODE", help_heading = "Privileges")]
     pub(crate) pid: Option<String>,
-    /// Whose shared memory it has: private, shareable, none, host or container:NAME
-    #[arg(long, value_name = "MODE", help_heading = "Rights")]
+    /// IPC namespace: private, shareable, none, host or container:NAME
+    #[arg(long, value_name = "MODE", help_heading = "Privileges")]
     pub(crate) ipc: Option<String>,
-    /// Whose host name it has: host
-    #[arg(long, value_name = "MODE", help_heading = "Rights")]
+    /// UTS namespace: host
+    #[arg(long, value_name = "MODE", help_heading = "Privileges")]
     pub(crate) uts: Option<String>,
-    /// Which control groups it sees: private or host
-    #[arg(long, value_name = "MODE", help_heading = "Rights")]
+    /// Cgroup namespace: private or host
+    #[arg(long, value_name = "MODE", help_heading = "Privileges")]
     pub(crate) cgroupns: Option<String>,
-    /// Give a capability, or ALL
-    #[arg(long, value_name = "CAP", help_heading = "Rights")]
+    /// Add a capability, or ALL
+    #[arg(long, value_name = "CAP", help_heading = "Privileges")]
     pub(crate) cap_add: Vec<String>,
-    /// Take a capability away, or ALL
-    #[arg(long, value_name = "CAP", help_heading = "Rights")]
+    /// Drop a capability, or ALL
+    #[arg(long, value_name = "CAP", help_heading = "Privileges")]
     pub(crate) cap_drop: Vec<String>,
     /// no-new-privileges, seccomp=unconfined or seccomp=FILE
-    #[arg(long, value_name = "OPTION", help_heading = "Rights")]
+    #[arg(long, value_name = "OPTION", help_heading = "Privileges")]
     pub(crate) security_opt: Vec<String>,
-    /// All rights of the host
-    #[arg(long, help_heading = "Rights")]
+    /// Grant full host privileges
+    #[arg(long, help_heading = "Privileges")]
     pub(crate) privileged: bool,
     #[command(flatten)]
     pub(crate) more: ExtraRunArgs,
@@ -253,10 +253,10 @@ impl RunArgs {
 /// List containers.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct PsArgs {
-    /// Also those that do not run
+    /// Include containers that are not running
     #[arg(short, long)]
     pub(crate) all: bool,
-    /// Ids only
+    /// Print only IDs
     #[arg(short, long)]
     pub(crate) quiet: bool,
     /// Do not shorten columns
@@ -268,21 +268,21 @@ pub(crate) struct PsArgs {
     /// The last container, running or not
     #[arg(short, long, conflicts_with = "last")]
     pub(crate) latest: bool,
-    /// Only those that match, such as name=web, status=exited, label=a=b
+    /// Filter the list, such as name=web, status=exited, label=a=b
     #[arg(short, long, value_name = "KEY=VALUE")]
     pub(crate) filter: Vec<String>,
-    /// The output, as one of docker's templates, such as '{{.Names}}'; 'table …' for columns
+    /// Format the output with a Go template, such as '{{.Names}}'; 'table …' for columns
     #[arg(long = "format", value_name = "TEMPLATE")]
     pub(crate) template: Option<String>,
 }
 
-/// Stop containers: the stop signal first, SIGKILL after a while.
+/// Stop containers: the stop signal first, then SIGKILL after a timeout.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct StopArgs {
     /// Containers, by name or id
     #[arg(required = true, value_name = "CONTAINER")]
     pub(crate) containers: Vec<String>,
-    /// Seconds from the stop signal to SIGKILL; -1 waits for ever
+    /// Seconds between the stop signal and SIGKILL; -1 waits forever
     #[arg(
         short,
         long,
@@ -291,7 +291,7 @@ pub(crate) struct StopArgs {
         allow_hyphen_values = true
     )]
     pub(crate) timeout: Option<i64>,
-    /// The signal that stops them; the container's own unless given
+    /// Stop signal; defaults to the container's own
     #[arg(short, long)]
     pub(crate) signal: Option<String>,
 }
@@ -302,7 +302,7 @@ pub(crate) struct RestartArgs {
     /// Containers, by name or id
     #[arg(required = true, value_name = "CONTAINER")]
     pub(crate) containers: Vec<String>,
-    /// Seconds from the stop signal to SIGKILL; -1 waits for ever
+    /// Seconds between the stop signal and SIGKILL; -1 waits forever
     #[arg(
         short,
         long,
@@ -311,7 +311,7 @@ pub(crate) struct RestartArgs {
         allow_hyphen_values = true
     )]
     pub(crate) timeout: Option<i64>,
-    /// The signal that stops them; the container's own unless given
+    /// Stop signal; defaults to the container's own
     #[arg(short, long)]
     pub(crate) signal: Option<String>,
 }
@@ -322,12 +322,12 @@ pub(crate) struct KillArgs {
     /// Containers, by name or id
     #[arg(required = true, value_name = "CONTAINER")]
     pub(crate) containers: Vec<String>,
-    /// The signal, by name or number; SIGKILL unless given
+    /// Signal name or number; defaults to SIGKILL
     #[arg(short, long)]
     pub(crate) signal: Option<String>,
 }
 
-/// Show everything about containers or images, as a JSON list, or what a template asks for.
+/// Show details of containers or images, as a JSON list or formatted with a template.
 ///
 /// Example: berth inspect -f '{{.State.Status}}' web
 #[derive(Debug, Clone, Args)]
@@ -335,10 +335,10 @@ pub(crate) struct InspectArgs {
     /// Containers or images, by name or id
     #[arg(required = true, value_name = "NAME")]
     pub(crate) names: Vec<String>,
-    /// The output, as one of docker's templates
+    /// Format the output with a Go template, as in docker
     #[arg(short = 'f', long = "format", value_name = "TEMPLATE")]
     pub(crate) template: Option<String>,
-    /// Only what is of this kind
+    /// Inspect only objects of this type
     #[arg(long = "type", value_name = "KIND", value_parser = ["container", "image"])]
     pub(crate) kind: Option<String>,
 }
@@ -348,27 +348,27 @@ pub(crate) struct InspectArgs {
 pub(crate) struct ImagesArgs {
     /// Only images of this name
     pub(crate) reference: Option<String>,
-    /// Only those that match, such as dangling=true, label=a=b
+    /// Filter the list, such as dangling=true, label=a=b
     #[arg(short, long, value_name = "KEY=VALUE")]
     pub(crate) filter: Vec<String>,
-    /// For docker's scripts: there are no further images between those that are listed
+    /// Accepted for docker compatibility: there are no intermediate images
     #[arg(short, long, hide = true)]
     pub(crate) all: bool,
-    /// Ids only
+    /// Print only IDs
     #[arg(short, long)]
     pub(crate) quiet: bool,
-    /// Also the digests by which registries know them
+    /// Show registry digests
     #[arg(long)]
     pub(crate) digests: bool,
     /// Do not shorten columns
     #[arg(long)]
     pub(crate) no_trunc: bool,
-    /// The output, as one of docker's templates, such as '{{.Repository}}'; 'table …' for columns
+    /// Format the output with a Go template, such as '{{.Repository}}'; 'table …' for columns
     #[arg(long = "format", value_name = "TEMPLATE")]
     pub(crate) template: Option<String>,
 }
 
-/// Make an image of a root file system in a tar archive (plain or gzip) and print its id.
+/// Create an image from a tar archive (plain or gzip) of a root file system and print its ID.
 ///
 /// Example: tar -C rootfs -c . | berth import - app
 #[derive(Debug, Clone, Args)]
@@ -378,10 +378,10 @@ pub(crate) struct ImportArgs {
     /// The image's name
     #[arg(value_name = "NAME[:TAG]")]
     pub(crate) reference: Option<String>,
-    /// A setting in the words of a Dockerfile, such as 'CMD ["httpd", "-f"]'
+    /// Apply a Dockerfile instruction, such as 'CMD ["httpd", "-f"]'
     #[arg(short, long, value_name = "INSTRUCTION")]
     pub(crate) change: Vec<String>,
-    /// A remark to keep with the image
+    /// Commit message for the image
     #[arg(short, long)]
     pub(crate) message: Option<String>,
 }
@@ -392,7 +392,7 @@ pub(crate) struct RmiArgs {
     /// Images, by name or id
     #[arg(required = true, value_name = "IMAGE")]
     pub(crate) images: Vec<String>,
-    /// Also under several names
+    /// Remove the image even if it has several tags
     #[arg(short, long)]
     pub(crate) force: bool,
 }

@@ -1,14 +1,15 @@
-//! Flags of the services by DNS.
+//! Flags for DNS service discovery.
 
 use clap::Args;
 
-/// Where services are answered by DNS, and under which names.
+/// Listen addresses and domain of the service discovery DNS server.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct DnsFlags {
-    /// Addresses, separated by commas, where DNS answers for services, by UDP and TCP; 127.0.0.1:8600 unless given, if
-    /// that is free. An empty value switches it off
+    /// Comma-separated addresses on which to serve DNS for services, over UDP and TCP; defaults to
+    /// 127.0.0.1:8600 if that is free. An empty value disables it
     ///
-    /// A and AAAA are the addresses of all instances, SRV has their ports, too. TCP and UDP have the same port.
+    /// A and AAAA records list the addresses of all instances; SRV records add their ports. TCP and UDP use
+    /// the same port.
     #[arg(
         long,
         env,
@@ -17,7 +18,7 @@ pub(crate) struct DnsFlags {
         help_heading = "DNS"
     )]
     pub(crate) listen_dns: Option<Vec<String>>,
-    /// Domain of all services: SERVICE.berth. With an empty value there are no names of services
+    /// Domain of all services: SERVICE.berth. An empty value disables service names
     #[arg(
         long,
         env,
@@ -28,12 +29,12 @@ pub(crate) struct DnsFlags {
     pub(crate) dns_suffix: String,
 }
 
-/// How a store without an engine finds the services; an engine looks where it registers.
+/// DNS flags of a standalone store; an engine uses its own registration settings instead.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct StoreDnsFlags {
     #[command(flatten)]
     pub(crate) listen: DnsFlags,
-    /// Directory of the store that --listen-dns answers from: that of the engines
+    /// Key prefix that --listen-dns serves records from; must match the engines' prefix
     #[arg(
         long,
         env,
@@ -42,7 +43,7 @@ pub(crate) struct StoreDnsFlags {
         help_heading = "DNS"
     )]
     pub(crate) prefix: String,
-    /// User of the store that reads for --listen-dns, where `berth auth enable` was said
+    /// Store user that --listen-dns reads as, needed after `berth auth enable`
     #[arg(
         long,
         env,

@@ -1,4 +1,4 @@
-//! The command line and the environment of `etcd`, read as Go reads them.
+//! Parses the flags and environment variables of `etcd` the way Go does.
 
 mod flags;
 
@@ -10,23 +10,23 @@ use std::path::{Path, PathBuf};
 
 use flags::{FLAGS, FlagKind};
 
-/// The words cannot be read.
+/// Exit code for arguments that cannot be parsed.
 pub(crate) const EXIT_PARSE_ERROR: u8 = 2;
 
-/// The words can be read, but not carried out.
+/// Exit code for arguments that parse but are unsupported or conflict.
 pub(crate) const EXIT_CONFIG_ERROR: u8 = 1;
 
-/// What is in front of the name of each variable.
+/// Prefix of etcd's environment variables.
 const ENV_PREFIX: &str = "ETCD_";
 
-/// Why nothing is started: the exit code and the reason.
+/// An error that prevents startup, with its exit code and message.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct FlagError {
     pub(crate) code: u8,
     pub(crate) message: String,
 }
 
-/// A refusal of what can be read.
+/// An error for flags that parse but are unsupported or conflict.
 pub(crate) fn config_error(message: impl Into<String>) -> FlagError {
     FlagError {
         code: EXIT_CONFIG_ERROR,
@@ -41,18 +41,18 @@ fn parse_error(message: String) -> FlagError {
     }
 }
 
-/// A setting of a file.
+/// A setting from a configuration file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Setting {
     /// The flag's name.
     pub(crate) name: String,
-    /// Its value as a flag would have it.
+    /// The value in command-line syntax.
     pub(crate) value: String,
-    /// File, line and key, for people.
+    /// File, line and key, for error messages.
     pub(crate) location: String,
 }
 
-/// What a command line asks for.
+/// The action requested by an `etcd` command line.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum EtcdAction {
     Serve(ParsedFlags),
@@ -60,11 +60,11 @@ pub(crate) enum EtcdAction {
     Help,
 }
 
-/// Flags with their values, of the command line or of the environment.
+/// Flag values from the command line or the environment.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct ParsedFlags {
     values: BTreeMap<&'static str, String>,
-    /// What was given and has no effect.
+    /// Warnings about settings that have no effect.
     pub(crate) warnings: Vec<String>,
 }
 
@@ -75,9 +75,9 @@ impl ParsedFlags {
     }
 }
 
-/// Reads a command line without the program's name, and the environment.
+/// Parses the arguments (without the program name) and the environment.
 ///
-/// The file that they name is read by `load`.
+/// `load` reads the configuration file, if one is given.
 pub(crate) fn parse(
     args: &[OsString],
     environment: &[(String, String)],
@@ -139,11 +139,11 @@ pub(crate) fn parse(
 
 fn to_utf8(arg: &OsString) -> Result<&str, FlagError> {
     let arg = arg.to_str();
-    arg.ok_or_else(|| parse_error("a word of the command line is not UTF-8".to_owned()))
+    arg.ok_or_else(|| parse_error("a command-line argument is not UTF-8".to_owned()))
 }
 
 impl ParsedFlags {
-    /// The last value of a flag counts.
+    /// Sets a flag; the last value wins.
     fn set(&mut self, name: &'static str, kind: FlagKind, value: &str) -> Result<(), String> {
         let value = match value {
             _ if !kind.is_bool(name) => value,
@@ -155,14 +155,14 @@ impl ParsedFlags {
         Ok(())
     }
 
-    /// Variables count where no flag was given; an empty one counts as none.
+    /// Applies environment variables for flags that were not given; an empty variable is treated as unset.
     fn apply_environment(&mut self, environment: &[(String, String)]) -> Result<(), FlagError> {
         for (variable, value) in environment {
             let Some(name) = variable.strip_prefix(ENV_PREFIX) else {
                 continue;
             };
             let name = name.to_ascii_lowercase().replace('_', "-");
-            // Images set this one to say what they hold.
+            // Container images set `ETCD_VERSION` to record their etcd version.
             if value.is_empty() || name == "version" {
                 continue;
             }
@@ -179,7 +179,7 @@ impl ParsedFlags {
         Ok(())
     }
 
-    /// A file counts alone, as in etcd.
+    /// A configuration file replaces all flags and variables, as in etcd.
     fn apply_config_file(&mut self, settings: Vec<Setting>) -> Result<(), FlagError> {
         let ignored: Vec<String> = self
             .values
@@ -190,7 +190,7 @@ impl ParsedFlags {
         if !ignored.is_empty() {
             let ignored = ignored.join(", ");
             self.warnings.push(format!(
-                "--config-file: the file counts alone, {ignored} is ignored"
+                "--config-file: only the file is used, {ignored} is ignored"
             ));
         }
         self.values.clear();
@@ -213,7 +213,7 @@ impl ParsedFlags {
         Ok(())
     }
 
-    /// Refuses what is not supported, and notes what has no effect.
+    /// Rejects unsupported flags and warns about those with no effect.
     fn validate(&mut self) -> Result<(), FlagError> {
         for (name, kind, _) in FLAGS.iter() {
             let Some(value) = self.values.get(name.as_str()) else {
@@ -292,7 +292,7 @@ mod tests {
         );
         assert_eq!(
             line.warnings,
-            ["--snapshot has no effect: 2.x takes it from command lines of 0.4, and ignores it as well"]
+            ["--snapshot has no effect: it is an etcd 0.4 flag that 2.x also ignores"]
         );
         for args in ["-version", "--version", "--version=1 --name x"] {
             assert_eq!(self::parse_args(args, &[]), Ok(EtcdAction::Version), "{args}");
@@ -325,7 +325,7 @@ mod tests {
         );
         assert_eq!(
             line.warnings,
-            ["--config-file: the file counts alone, --cors, --name is ignored"]
+            ["--config-file: only the file is used, --cors, --name is ignored"]
         );
         let line = server_flags("", &[("ETCD_CONFIG_FILE", "sound")]);
         assert_eq!((line.get("name"), line.warnings.len()), (Some("file"), 0));
@@ -349,7 +349,7 @@ mod tests {
             (
                 "--wal-dir a",
                 1,
-                "--wal-dir is not supported: log and images are in --data-dir; mount the disk of your choice there",
+                "--wal-dir is not supported: log and snapshots are in --data-dir; mount the disk of your choice there",
             ),
             (
                 "gateway start",

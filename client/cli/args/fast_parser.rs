@@ -13,7 +13,7 @@ use super::{
 
 type AddFlags = fn(Command) -> Command;
 
-/// The servers, and the commands that scripts repeat.
+/// The server commands, and the commands that scripts call frequently.
 const FAST_PATH_COMMANDS: [(&str, AddFlags); 17] = [
     ("compose", ComposeArgs::augment_args),
     ("dev", DevArgs::augment_args),
@@ -34,8 +34,9 @@ const FAST_PATH_COMMANDS: [(&str, AddFlags); 17] = [
     ("why", WhyArgs::augment_args),
 ];
 
-/// A parser for the first known subcommand among the arguments. What it accepts, the complete parser reads the same way. Its
-/// errors and its help are not for users: the name may have been the value of a flag.
+/// Builds a parser for the first known subcommand in the arguments. Anything it accepts is parsed identically
+/// by the full parser. Do not show its errors or help to users: the matched name may have been a flag's
+/// value.
 pub(crate) fn parser_for(arguments: &[OsString]) -> Command {
     let root = StoreClientFlags::augment_args(GlobalFlags::augment_args(Command::new("berth")));
     env_vars::prefix_command(with_subcommand(root, arguments))

@@ -1,4 +1,4 @@
-//! docker's groups of commands: container, image, volume, network, system.
+//! docker's management commands: container, image, volume, network, system.
 
 use clap::{Args, Subcommand};
 
@@ -11,14 +11,14 @@ use super::{
     WaitArgs,
 };
 
-/// docker's commands that no other part of berth has, too.
+/// The docker commands whose names do not overlap with other berth commands.
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum DockerCommand {
     Pause(PauseArgs),
     Unpause(UnpauseArgs),
     Top(TopArgs),
     Stats(StatsArgs),
-    #[command(about = "Make a container without starting it and print its id", long_about = None)]
+    #[command(about = "Create a container without starting it and print its id", long_about = None)]
     Create(Box<RunArgs>),
     Exec(ExecArgs),
     Attach(AttachArgs),
@@ -46,20 +46,20 @@ pub(crate) enum DockerCommand {
     System(SystemArgs),
 }
 
-/// Work with containers; most of these commands are there without the word container, too
+/// Manage containers; most of these commands also exist at the top level
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ContainerArgs {
     #[command(subcommand)]
     pub(crate) command: ContainerCommand,
 }
 
-/// What to do with containers.
+/// Subcommands of `berth container`.
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum ContainerCommand {
     Attach(AttachArgs),
     Commit(CommitArgs),
     Cp(CpArgs),
-    #[command(about = "Make a container without starting it and print its id", long_about = None)]
+    #[command(about = "Create a container without starting it and print its id", long_about = None)]
     Create(Box<RunArgs>),
     Diff(DiffArgs),
     Exec(ExecArgs),
@@ -71,7 +71,7 @@ pub(crate) enum ContainerCommand {
     Ls(PsArgs),
     Pause(PauseArgs),
     Port(PortArgs),
-    /// Remove all containers that do not run
+    /// Remove all stopped containers
     Prune(PruneArgs),
     Rename(RenameArgs),
     Restart(RestartArgs),
@@ -86,28 +86,28 @@ pub(crate) enum ContainerCommand {
     Wait(WaitArgs),
 }
 
-/// Flags of all prunes.
+/// Flags shared by the prune commands.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct PruneArgs {
-    /// Images: all that no container uses. Volumes: also those with a name
+    /// For images: remove all unused ones. For volumes: also remove named ones
     #[arg(short, long)]
     pub(crate) all: bool,
-    /// Only those that match, such as until=24h, label=a=b
+    /// Prune only matching objects, such as until=24h, label=a=b
     #[arg(long, value_name = "KEY=VALUE")]
     pub(crate) filter: Vec<String>,
-    /// Do not ask; without a terminal there is no question
+    /// Do not prompt for confirmation; there is no prompt without a terminal
     #[arg(short, long)]
     pub(crate) force: bool,
 }
 
-/// Work with images
+/// Manage images
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ImageArgs {
     #[command(subcommand)]
     pub(crate) command: ImageCommand,
 }
 
-/// What to do with images.
+/// Subcommands of `berth image`.
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum ImageCommand {
     History(HistoryArgs),
@@ -116,7 +116,7 @@ pub(crate) enum ImageCommand {
     Import(ImportArgs),
     Inspect(InspectArgs),
     Load(LoadArgs),
-    /// Remove images without a name, and with --all every image that no container uses
+    /// Remove untagged images, or all unused images with --all
     Prune(PruneArgs),
     Pull(PullArgs),
     Push(PushArgs),
@@ -125,109 +125,109 @@ pub(crate) enum ImageCommand {
     Tag(TagArgs),
 }
 
-/// Work with volumes
+/// Manage volumes
 #[derive(Debug, Clone, Args)]
 pub(crate) struct VolumeArgs {
     #[command(subcommand)]
     pub(crate) command: VolumeCommand,
 }
 
-/// What to do with volumes.
+/// Subcommands of `berth volume`.
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum VolumeCommand {
-    /// Make a volume and print its name
+    /// Create a volume and print its name
     Create(VolumeCreateArgs),
-    /// Show everything about volumes, as a JSON list
+    /// Show details of volumes, as a JSON list
     Inspect(NamesArgs),
     /// List volumes
     #[command(visible_alias = "list")]
     Ls(ListArgs),
-    /// Remove volumes that no container has: those without a name, and with --all every one
+    /// Remove unused anonymous volumes, or all unused volumes with --all
     Prune(PruneArgs),
     /// Remove volumes
     #[command(visible_alias = "remove")]
     Rm(RemoveArgs),
 }
 
-/// Flags of a volume.
+/// Flags of `berth volume create`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct VolumeCreateArgs {
-    /// Its name; one is made up unless given
+    /// Volume name; generated if omitted
     pub(crate) name: Option<String>,
-    /// Its driver; only local is known
+    /// Volume driver; only local is supported
     #[arg(short, long, default_value = "local")]
     pub(crate) driver: String,
-    /// A label
+    /// Set a label on the volume
     #[arg(long, value_name = "KEY=VALUE")]
     pub(crate) label: Vec<String>,
     #[command(flatten)]
     pub(crate) options: DriverOptions,
 }
 
-/// Several things, by name or id.
+/// Volumes or networks to inspect, by name or ID.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct NamesArgs {
     /// Names or ids
     #[arg(required = true, value_name = "NAME")]
     pub(crate) names: Vec<String>,
-    /// The output, as one of docker's templates
+    /// Format the output with a Go template, as in docker
     #[arg(short = 'f', long = "format", value_name = "TEMPLATE")]
     pub(crate) template: Option<String>,
 }
 
-/// Several things to remove.
+/// Volumes or networks to remove.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct RemoveArgs {
     /// Names or ids
     #[arg(required = true, value_name = "NAME")]
     pub(crate) names: Vec<String>,
-    /// One that is not there is no failure
+    /// Do not fail if the object does not exist
     #[arg(short, long)]
     pub(crate) force: bool,
 }
 
-/// A list.
+/// Flags for listing volumes or networks.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ListArgs {
-    /// Names or ids only
+    /// Print only names or IDs
     #[arg(short, long)]
     pub(crate) quiet: bool,
-    /// Only those that match, such as name=web, label=a=b
+    /// Filter the list, such as name=web, label=a=b
     #[arg(short, long, value_name = "KEY=VALUE")]
     pub(crate) filter: Vec<String>,
     /// Do not shorten columns
     #[arg(long)]
     pub(crate) no_trunc: bool,
-    /// The output, as one of docker's templates, such as '{{.Name}}'; 'table …' for columns
+    /// Format the output with a Go template, such as '{{.Name}}'; 'table …' for columns
     #[arg(long = "format", value_name = "TEMPLATE")]
     pub(crate) template: Option<String>,
 }
 
-/// What is told of the engine as a whole.
+/// Flags of `berth info` and `berth version`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct InfoArgs {
-    /// The output, as one of docker's templates, such as '{{.ServerVersion}}'
+    /// Format the output with a Go template, such as '{{.ServerVersion}}'
     #[arg(short = 'f', long = "format", value_name = "TEMPLATE")]
     pub(crate) template: Option<String>,
 }
 
-/// Work with networks
+/// Manage networks
 #[derive(Debug, Clone, Args)]
 pub(crate) struct NetworkArgs {
     #[command(subcommand)]
     pub(crate) command: NetworkCommand,
 }
 
-/// What to do with networks.
+/// Subcommands of `berth network`.
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum NetworkCommand {
-    /// Bring a container into a network
+    /// Connect a container to a network
     Connect(ConnectArgs),
-    /// Make a network and print its id
+    /// Create a network and print its ID
     Create(Box<NetworkCreateArgs>),
-    /// Take a container out of a network
+    /// Disconnect a container from a network
     Disconnect(DisconnectArgs),
-    /// Show everything about networks, as a JSON list
+    /// Show details of networks, as a JSON list
     Inspect(NamesArgs),
     /// List networks
     #[command(visible_alias = "list")]
@@ -239,94 +239,94 @@ pub(crate) enum NetworkCommand {
     Rm(RemoveArgs),
 }
 
-/// Flags of a network.
+/// Flags of `berth network create`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct NetworkCreateArgs {
-    /// Its name
+    /// Network name
     pub(crate) name: String,
-    /// Its driver
+    /// Network driver
     #[arg(short, long, default_value = "bridge")]
     pub(crate) driver: String,
-    /// No way out of the host
+    /// Block external access from the network
     #[arg(long)]
     pub(crate) internal: bool,
-    /// Containers may be attached by hand
+    /// Allow containers to be attached manually
     #[arg(long)]
     pub(crate) attachable: bool,
-    /// Addresses of IPv6 too
+    /// Enable IPv6
     #[arg(long)]
     pub(crate) ipv6: bool,
-    /// A subnet; a second one for IPv6
+    /// Subnet in CIDR notation; repeat for IPv6
     #[arg(long, value_name = "CIDR")]
     pub(crate) subnet: Vec<String>,
-    /// The gateway of the subnet in the same place
+    /// Gateway of the corresponding --subnet, matched by position
     #[arg(long, value_name = "IP")]
     pub(crate) gateway: Vec<String>,
-    /// Where addresses are taken from, of the subnet in the same place
+    /// Allocation range within the corresponding --subnet, matched by position
     #[arg(long, value_name = "CIDR")]
     pub(crate) ip_range: Vec<String>,
-    /// A label
+    /// Set a label on the network
     #[arg(long, value_name = "KEY=VALUE")]
     pub(crate) label: Vec<String>,
     #[command(flatten)]
     pub(crate) options: DriverOptions,
 }
 
-/// Flags of taking part.
+/// Flags of `berth network connect`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ConnectArgs {
     /// The network
     pub(crate) network: String,
     /// The container
     pub(crate) container: String,
-    /// One more name of the container there
+    /// Add a network alias for the container
     #[arg(long, value_name = "NAME")]
     pub(crate) alias: Vec<String>,
-    /// The address it gets
+    /// Static IPv4 address
     #[arg(long, value_name = "IP")]
     pub(crate) ip: Option<String>,
-    /// The IPv6 address it gets
+    /// Static IPv6 address
     #[arg(long, value_name = "IP")]
     pub(crate) ip6: Option<String>,
 }
 
-/// Flags of leaving.
+/// Flags of `berth network disconnect`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct DisconnectArgs {
     /// The network
     pub(crate) network: String,
     /// The container
     pub(crate) container: String,
-    /// Also when the container is in no state for it
+    /// Disconnect regardless of the container's state
     #[arg(short, long)]
     pub(crate) force: bool,
 }
 
-/// Look at the engine as a whole, and clean it up
+/// Inspect and clean up the engine
 #[derive(Debug, Clone, Args)]
 pub(crate) struct SystemArgs {
     #[command(subcommand)]
     pub(crate) command: SystemCommand,
 }
 
-/// What to do with the engine.
+/// Subcommands of `berth system`.
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum SystemCommand {
-    /// Show what takes how much of the disk
+    /// Show disk usage
     Df,
     Events(EventsArgs),
     /// Print the state of the engine
     Info(InfoArgs),
-    /// Remove containers that do not run, networks without containers, images without names, and with --volumes volumes
+    /// Remove stopped containers, unused networks, untagged images and, with --volumes, unused volumes
     Prune(SystemPruneArgs),
 }
 
-/// Flags of cleaning up.
+/// Flags of `berth system prune`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct SystemPruneArgs {
     #[command(flatten)]
     pub(crate) prune: PruneArgs,
-    /// Volumes without a name that no container has, too
+    /// Also remove unused anonymous volumes
     #[arg(long)]
     pub(crate) volumes: bool,
 }

@@ -1,4 +1,4 @@
-//! Flags of the commands that speak to the store, and of rm, which speaks to both.
+//! Flags of the store commands, and of `rm`, which uses both the store and the engine.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -9,26 +9,26 @@ use clap::{Args, Subcommand};
 
 use super::containers::ImportArgs;
 
-/// How to speak to the store. These stand in front of the command, as etcdctl has them.
+/// Store connection flags. They go before the subcommand, as in etcdctl.
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Store connections (in front of a key command)")]
 pub(crate) struct StoreClientFlags {
-    /// Members of the store, as --endpoints
+    /// Store endpoints; same as --endpoints
     #[arg(short = 'C', long, value_name = "URL[,URL]")]
     pub(crate) peers: Option<String>,
-    /// Stay with the members that were given; berth does that anyhow
+    /// Use only the given endpoints, without syncing the member list; berth always does this
     #[arg(long)]
     pub(crate) no_sync: bool,
-    /// Longest wait for one member, such as 500ms or 10s
+    /// Timeout per member, such as 500ms or 10s
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) timeout: Option<std::time::Duration>,
-    /// Longest wait for the whole command, except a watch
+    /// Timeout for the whole command; does not apply to watches
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) total_timeout: Option<std::time::Duration>,
     /// Print every request as a curl command line to standard error
     #[arg(long)]
     pub(crate) debug: bool,
-    /// User of the store; the password is asked for if it is left out
+    /// Store user; prompts for the password if it is omitted
     #[arg(
         short = 'u',
         long,
@@ -37,21 +37,21 @@ pub(crate) struct StoreClientFlags {
         value_name = "NAME[:PASSWORD]"
     )]
     pub(crate) username: Option<String>,
-    /// Certificate that is shown to https members, PEM
+    /// Client certificate for https endpoints, PEM
     #[arg(long, env = "ETCDCTL_CERT_FILE", value_name = "FILE")]
     pub(crate) cert_file: Option<PathBuf>,
     /// Private key of --cert-file, PEM
     #[arg(long, env = "ETCDCTL_KEY_FILE", value_name = "FILE")]
     pub(crate) key_file: Option<PathBuf>,
-    /// Authorities of the members' certificates, PEM; those of the system without it
+    /// CA bundle for verifying members' certificates, PEM; defaults to the system CAs
     #[arg(long, env = "ETCDCTL_CA_FILE", value_name = "FILE")]
     pub(crate) ca_file: Option<PathBuf>,
-    /// Take whatever certificate a member shows: anybody in between can read and change everything
+    /// Skip verification of members' certificates; a man in the middle can read and modify all traffic
     #[arg(long)]
     pub(crate) insecure_skip_tls_verify: bool,
 }
 
-/// As Go writes durations.
+/// Parses a duration in Go syntax.
 pub(crate) fn parse_duration(text: &str) -> Result<std::time::Duration, &'static str> {
     nanoseconds(text)
         .map(|nanos| std::time::Duration::from_nanos(nanos.unsigned_abs()))
@@ -60,15 +60,15 @@ pub(crate) fn parse_duration(text: &str) -> Result<std::time::Duration, &'static
 
 /// Write a key and print its value.
 ///
-/// Exit codes are etcdctl's: 1 wrong use, 2 no store answers, 4 the store refuses.
+/// Exit codes match etcdctl's: 1 usage error, 2 store unreachable, 4 request rejected.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct SetArgs {
     /// The key, such as /message
     pub(crate) key: String,
-    /// The value; read from standard input when it is left out
+    /// The value; read from standard input if omitted
     #[arg(allow_hyphen_values = true)]
     pub(crate) value: Option<String>,
-    /// Seconds until the key goes by itself
+    /// Seconds until the key expires
     #[arg(long, value_name = "SECONDS")]
     pub(crate) ttl: Option<u64>,
     /// Only if the key does not exist
@@ -77,10 +77,10 @@ pub(crate) struct SetArgs {
     /// Only if the key exists
     #[arg(long)]
     pub(crate) update: bool,
-    /// Make a directory; it takes no value
+    /// Create a directory; takes no value
     #[arg(long, conflicts_with = "value")]
     pub(crate) dir: bool,
-    /// Give the key a new time to live and leave its value; wakes no watcher
+    /// Reset the key's TTL without changing its value or notifying watchers
     #[arg(long, requires = "ttl", conflicts_with = "value")]
     pub(crate) refresh: bool,
     /// Only if the key has this value
@@ -93,79 +93,80 @@ pub(crate) struct SetArgs {
 
 /// Print the value of a key.
 ///
-/// Exit codes are etcdctl's: 1 wrong use or a directory, 2 no store answers, 4 the store refuses (no such key).
+/// Exit codes match etcdctl's: 1 usage error or the key is a directory, 2 store unreachable, 4 request
+/// rejected (no such key).
 #[derive(Debug, Clone, Args)]
 pub(crate) struct GetArgs {
     /// The key
     pub(crate) key: String,
-    /// Accepted for etcdctl's sake; a key is one value
+    /// Accepted for etcdctl compatibility; has no effect on a single key
     #[arg(short, long, hide = true)]
     pub(crate) sort: bool,
-    /// Ask a majority of the members: the answer is not older than the question
+    /// Use a quorum (linearizable) read, which never returns stale data
     #[arg(short, long)]
     pub(crate) quorum: bool,
 }
 
 /// List the keys of a directory, sorted.
 ///
-/// Exit codes are etcdctl's: 1 wrong use, 2 no store answers, 4 the store refuses.
+/// Exit codes match etcdctl's: 1 usage error, 2 store unreachable, 4 request rejected.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct LsArgs {
     /// The directory
     #[arg(default_value = "/")]
     pub(crate) key: String,
-    /// Accepted for etcdctl's sake; listings are always sorted
+    /// Accepted for etcdctl compatibility; listings are always sorted
     #[arg(short, long, hide = true)]
     pub(crate) sort: bool,
-    /// All levels
+    /// List recursively
     #[arg(short, long)]
     pub(crate) recursive: bool,
-    /// A slash after each directory
+    /// Append a slash to directory names
     #[arg(short = 'p', long)]
     pub(crate) slash: bool,
-    /// Ask a majority of the members: the answer is not older than the question
+    /// Use a quorum (linearizable) read, which never returns stale data
     #[arg(short, long)]
     pub(crate) quorum: bool,
 }
 
-/// Wait for a change of a key and print the new value.
+/// Wait for a key to change and print the new value.
 ///
-/// A removal prints the value that the key had. Exit codes are etcdctl's: 1 wrong use, 2 no store answers, 4 the
-/// store refuses.
+/// A deletion prints the previous value. Exit codes match etcdctl's: 1 usage error, 2 store unreachable, 4
+/// request rejected.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct WatchArgs {
     /// The key
     pub(crate) key: String,
-    /// Everything below the key too; each change is printed with its action and key
+    /// Watch recursively; each change is printed with its action and key
     #[arg(short, long)]
     pub(crate) recursive: bool,
-    /// Every change until Ctrl-C, not just the next one
+    /// Keep watching until Ctrl-C instead of exiting after one change
     #[arg(short, long)]
     pub(crate) forever: bool,
-    /// Begin with the first change after this index
+    /// Start with the first change after this index
     #[arg(long, value_name = "INDEX")]
     pub(crate) after_index: Option<u64>,
 }
 
-/// Remove keys or containers: what begins with a slash is a key.
+/// Remove keys or containers; a name with a leading slash is a key.
 ///
-/// `berth rm /message` removes a key of the store, `berth rm web` a container of the engine. Exit codes are etcdctl's for keys (2
-/// no store answers, 4 the store refuses), docker's for containers (1).
+/// `berth rm /message` removes a key, `berth rm web` a container. Exit codes match etcdctl's for keys (2
+/// store unreachable, 4 request rejected) and docker's for containers (1).
 #[derive(Debug, Clone, Args)]
 pub(crate) struct RmArgs {
-    /// Keys (with a slash in front) or containers
+    /// Keys (with a leading slash) or containers
     #[arg(required = true, value_name = "KEY|CONTAINER")]
     pub(crate) names: Vec<String>,
     /// Kill a running container first
     #[arg(short, long, help_heading = "Containers")]
     pub(crate) force: bool,
-    /// Its anonymous volumes too
+    /// Also remove the container's anonymous volumes
     #[arg(short, long, help_heading = "Containers")]
     pub(crate) volumes: bool,
-    /// A directory with everything in it
+    /// Remove a directory and its contents
     #[arg(short, long, help_heading = "Keys")]
     pub(crate) recursive: bool,
-    /// An empty directory too
+    /// Allow removing an empty directory
     #[arg(long, help_heading = "Keys")]
     pub(crate) dir: bool,
     /// Only if the key has this value
@@ -176,18 +177,18 @@ pub(crate) struct RmArgs {
     pub(crate) with_index: Option<u64>,
 }
 
-/// Make a key that is not there yet and print its value.
+/// Create a new key and print its value.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct MkArgs {
     /// The key; a directory with --in-order
     pub(crate) key: String,
-    /// The value; read from standard input when it is left out
+    /// The value; read from standard input if omitted
     #[arg(allow_hyphen_values = true)]
     pub(crate) value: Option<String>,
-    /// Let the store choose a name below the key, in the order of the requests
+    /// Create an in-order key: the store assigns a sequential name under KEY
     #[arg(long)]
     pub(crate) in_order: bool,
-    /// Seconds until the key goes by itself
+    /// Seconds until the key expires
     #[arg(long, value_name = "SECONDS")]
     pub(crate) ttl: Option<u64>,
 }
@@ -197,20 +198,20 @@ pub(crate) struct MkArgs {
 pub(crate) struct DirArgs {
     /// The directory
     pub(crate) key: String,
-    /// Seconds until the directory goes with everything in it
+    /// Seconds until the directory and its contents expire
     #[arg(long, value_name = "SECONDS")]
     pub(crate) ttl: Option<u64>,
 }
 
-/// Change the value of a key that is there, and print it.
+/// Update an existing key and print its value.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct UpdateArgs {
     /// The key
     pub(crate) key: String,
-    /// The value; read from standard input when it is left out
+    /// The value; read from standard input if omitted
     #[arg(allow_hyphen_values = true)]
     pub(crate) value: Option<String>,
-    /// Seconds until the key goes by itself
+    /// Seconds until the key expires
     #[arg(long, value_name = "SECONDS")]
     pub(crate) ttl: Option<u64>,
 }
@@ -228,23 +229,23 @@ pub(crate) struct TreeArgs {
     /// The directory
     #[arg(default_value = "/")]
     pub(crate) key: String,
-    /// The value of each key too
+    /// Also show each key's value
     #[arg(long)]
     pub(crate) values: bool,
-    /// Ask a majority of the members: the answer is not older than the question
+    /// Use a quorum (linearizable) read, which never returns stale data
     #[arg(short, long)]
     pub(crate) quorum: bool,
 }
 
-/// Print the addresses of a service, one ip:port a line.
+/// Print the addresses of a service, one ip:port per line.
 ///
-/// NAME is that of a container, or of a service named by its variables or labels. Exit code 1 means that there is no instance, 2
-/// that no store answers.
+/// NAME is a container name, or a service name set by environment variables or labels. Exit code 1 means that
+/// there is no instance, 2 that the store is unreachable.
 ///
 /// Example: curl "http://$(berth lookup web --port 80 | head -n 1)/"
 #[derive(Debug, Clone, Args)]
 pub(crate) struct LookupArgs {
-    /// Only this port of the containers
+    /// Show only this container port
     #[arg(short, long, value_name = "PORT[/PROTO]", value_parser = parse_port_filter)]
     pub(crate) port: Option<PortFilter>,
     /// Only instances with this tag, such as the project of a compose file
@@ -253,27 +254,27 @@ pub(crate) struct LookupArgs {
     /// Print the list now and at each change, with an empty line after it, until Ctrl-C
     #[arg(short, long)]
     pub(crate) watch: bool,
-    /// A template for each address, or json; the fields are port, protocol, address and, if known, container
+    /// Template for each address, or json; the fields are port, protocol, address and, if known, container
     #[arg(long = "format", value_name = "TEMPLATE")]
     pub(crate) template: Option<String>,
-    /// Directory of the store that engines register containers in
+    /// Key prefix under which engines register containers
     #[arg(long, env, value_name = "KEY", default_value = "/services")]
     pub(crate) prefix: String,
-    /// The name
+    /// Service or container name
     #[arg(value_name = "NAME")]
     pub(crate) service: String,
 }
 
-/// Explain why clients find a service or a container, or why not.
+/// Explain why clients can or cannot discover a service or container.
 ///
-/// One line for each instance, then the last changes. In a cluster it first tells why a container is on its host, what it waits for,
-/// or why no host took it. It asks the store and, if it answers, the engine (--host). Exit code 1 means
-/// that clients find nothing under that name.
+/// Prints one line per instance, then recent changes. In a cluster it first explains why a container was
+/// placed on its host, what it is waiting for, or why no host was eligible. Queries the store and, if
+/// reachable, the engine (--host). Exit code 1 means that the name resolves to nothing.
 ///
 /// Example: berth why web
 #[derive(Debug, Clone, Args)]
 pub(crate) struct WhyArgs {
-    /// Directory of the store that engines register containers in
+    /// Key prefix under which engines register containers
     #[arg(long, env, value_name = "KEY", default_value = "/services")]
     pub(crate) prefix: String,
     /// The name of a service or of a container, or a container's id
@@ -281,7 +282,7 @@ pub(crate) struct WhyArgs {
     pub(crate) service: String,
 }
 
-/// A port of containers, for one protocol or for all.
+/// A container port filter, for one protocol or for all.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PortFilter {
     pub(crate) port: u16,
@@ -289,7 +290,7 @@ pub(crate) struct PortFilter {
 }
 
 impl PortFilter {
-    /// Whether a port is meant.
+    /// Whether the port and protocol match this filter.
     pub(crate) fn matches(&self, port: u16, protocol: &str) -> bool {
         let expected = self.protocol.as_deref();
         self.port == port && expected.is_none_or(|expected| expected == protocol)
@@ -305,7 +306,7 @@ impl fmt::Display for PortFilter {
     }
 }
 
-/// Reads a port such as 80 or 53/udp.
+/// Parses a port such as 80 or 53/udp.
 pub(crate) fn parse_port_filter(text: &str) -> Result<PortFilter, &'static str> {
     let (port, protocol) = match text.split_once('/') {
         Some((port, protocol)) => (port, Some(protocol)),
@@ -320,7 +321,7 @@ pub(crate) fn parse_port_filter(text: &str) -> Result<PortFilter, &'static str> 
     })
 }
 
-/// Run a command at every change of a key, or of the addresses of a service.
+/// Run a command whenever a key or a service's addresses change.
 ///
 /// The command gets the change in ETCD_WATCH_ACTION, ETCD_WATCH_MODIFIED_INDEX, ETCD_WATCH_KEY and ETCD_WATCH_VALUE.
 ///
@@ -332,10 +333,10 @@ pub(crate) fn parse_port_filter(text: &str) -> Result<PortFilter, &'static str> 
 #[command(override_usage = "berth exec-watch [OPTIONS] <KEY> <COMMAND>...\n       \
                             berth exec-watch [OPTIONS] --service <NAME> -- <COMMAND>...")]
 pub(crate) struct ExecWatchArgs {
-    /// Begin with the first change after this index
+    /// Start with the first change after this index
     #[arg(long, value_name = "INDEX", conflicts_with = "service")]
     pub(crate) after_index: Option<u64>,
-    /// Everything below the key too
+    /// Watch recursively
     #[arg(short, long, conflicts_with = "service")]
     pub(crate) recursive: bool,
     /// Watch the addresses of this service instead of a key
@@ -344,10 +345,10 @@ pub(crate) struct ExecWatchArgs {
     /// Only this port of the service
     #[arg(long, value_name = "PORT[/PROTO]", value_parser = parse_port_filter, requires = "service")]
     pub(crate) port: Option<PortFilter>,
-    /// Directory of the store that engines register containers in
+    /// Key prefix under which engines register containers
     #[arg(long, env, value_name = "KEY", default_value = "/services")]
     pub(crate) prefix: String,
-    /// The key; with --service the command begins here
+    /// The key; with --service, the command starts at this argument
     pub(crate) key: OsString,
     /// The command and its arguments
     #[arg(
@@ -360,50 +361,52 @@ pub(crate) struct ExecWatchArgs {
 
 /// Hold a lock while a command runs, or until Ctrl-C.
 ///
-/// Prints the index of the lock when it holds it. Waiting clients get the lock in the order of their requests. The exit code is
-/// that of the command.
+/// Prints the lock index once the lock is acquired. Waiters acquire the lock in FIFO order. Exits with the
+/// command's exit code.
 ///
-/// If the lock cannot be renewed, the command ends before another client can hold it: it gets SIGTERM after three quarters of
-/// --ttl, and SIGKILL after nine tenths. All processes that it has started end with it, daemons too. It also ends if this process
-/// is killed, or suspended (Ctrl-Z) for that long.
+/// If the lock cannot be renewed, the command is stopped before another client can acquire it: SIGTERM after
+/// 75% of --ttl, SIGKILL after 90%. All processes that it started are stopped too, including daemons. The
+/// command is also stopped if this process is killed, or suspended (Ctrl-Z) for that long.
 ///
-/// The command finds the index of its lock in BERTH_LOCK_INDEX. Each holder has a larger one than those before it, so a database can
-/// refuse a write that comes with a smaller index than the last one.
+/// The command gets the lock index in BERTH_LOCK_INDEX. The index increases with each holder, so it works as
+/// a fencing token: a database can reject writes with a lower index than the last one seen.
 ///
-/// A store with the lock module has the lock at /mod/v2/lock/KEY; on other stores the queue is made of in-order keys below KEY.
+/// On a store with the lock module the lock is at /mod/v2/lock/KEY; on other stores the queue consists of
+/// in-order keys under KEY.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct LockArgs {
-    /// Seconds until the lock is free after its holder is gone; the holder renews it after a third of that time
+    /// Seconds until the lock is released after its holder dies; the holder renews it after a third of that time
     #[arg(long, value_name = "SECONDS", default_value_t = 10,
         value_parser = clap::value_parser!(u64).range(2..=86_400))]
     pub(crate) ttl: u64,
-    /// The lock, a key of the store
+    /// Key of the lock
     pub(crate) key: String,
     /// The command and its arguments
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     pub(crate) command: Vec<OsString>,
 }
 
-/// Take part in the election of a leader, or watch one.
+/// Campaign in a leader election, or observe one.
 ///
-/// Prints the name of each leader, one in a line. With NAME, waits to lead, and leads until Ctrl-C. If the leadership cannot be
-/// renewed, it says so on standard error after three quarters of --ttl, while no other candidate can lead yet.
+/// Prints each leader's name on its own line. With NAME, campaigns and then stays leader until Ctrl-C. If
+/// leadership cannot be renewed, reports this on standard error after 75% of --ttl, before any other
+/// candidate can become leader.
 ///
-/// A store with the leader module has the election at /mod/v2/leader/KEY: GET returns the name of the leader, and candidates lead
-/// in the order of their requests. Give each candidate its own name: a second client that uses the leader's name also counts as
-/// leader. On other stores KEY holds the name of the leader.
+/// On a store with the leader module the election is at /mod/v2/leader/KEY: GET returns the leader's name,
+/// and candidates become leader in FIFO order. Give each candidate a unique name: a second client that uses
+/// the leader's name is also treated as leader. On other stores KEY holds the leader's name.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ElectArgs {
-    /// Seconds until another candidate can lead after the leader is gone; the leader renews after a third of that time
+    /// Seconds until another candidate can take over from a dead leader; the leader renews after a third of that time
     #[arg(long, value_name = "SECONDS", default_value_t = 10,
         value_parser = clap::value_parser!(u64).range(2..=86_400))]
     pub(crate) ttl: u64,
-    /// Print the leaders and do not stand for election
+    /// Only print the leaders; do not campaign
     #[arg(long, conflicts_with = "name")]
     pub(crate) listen: bool,
     /// The key of the election
     pub(crate) key: String,
-    /// The name to lead under
+    /// Candidate name
     #[arg(required_unless_present = "listen")]
     pub(crate) name: Option<String>,
 }
@@ -415,7 +418,7 @@ pub(crate) struct ElectArgs {
 /// them.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ExportArgs {
-    /// Keys or directories, with a slash in front
+    /// Keys or directories, with a leading slash
     #[arg(default_value = "/", value_name = "KEY")]
     pub(crate) keys: Vec<String>,
     /// Write to this file instead of standard output
@@ -423,7 +426,7 @@ pub(crate) struct ExportArgs {
     pub(crate) file: Option<PathBuf>,
 }
 
-/// Make an image from a tar archive, or keys with --keys or --etcd.
+/// Import an image from a tar archive, or keys with --keys or --etcd.
 ///
 /// Example: tar -C rootfs -c . | berth import - app
 ///
@@ -434,22 +437,22 @@ pub(crate) struct ExportArgs {
 pub(crate) struct ImportCommandArgs {
     #[command(flatten)]
     pub(crate) image: ImportArgs,
-    /// The file holds keys, as `berth export` writes them or /v2/keys answers
+    /// Import keys, from `berth export` output or a /v2/keys response
     #[arg(long, help_heading = "Keys", conflicts_with_all = ["reference", "change", "message"])]
     pub(crate) keys: bool,
-    /// Put this in front of every key
+    /// Prefix to add to every key
     #[arg(long, value_name = "KEY", requires = "keys", help_heading = "Keys")]
     pub(crate) prefix: Option<String>,
     /// Keep existing keys as they are
     #[arg(long, requires = "keys", help_heading = "Keys")]
     pub(crate) skip_existing: bool,
-    /// Copy the v3 keys and leases of a running etcd, whose client URLs stand in the place of the archive
+    /// Copy the v3 keys and leases of a running etcd; give its client URLs instead of the archive
     #[arg(long, help_heading = "From etcd 3", conflicts_with_all = ["reference", "change", "message", "keys"])]
     pub(crate) etcd: bool,
-    /// Go on copying its changes until Ctrl-C
+    /// Keep replicating changes until Ctrl-C
     #[arg(long, requires = "etcd", help_heading = "From etcd 3")]
     pub(crate) follow: bool,
-    /// A user of etcd that may read all keys; without a password it is asked for
+    /// etcd user with read access to all keys; prompts for the password if it is omitted
     #[arg(
         long,
         value_name = "NAME[:PASSWORD]",
@@ -457,13 +460,13 @@ pub(crate) struct ImportCommandArgs {
         help_heading = "From etcd 3"
     )]
     pub(crate) etcd_user: Option<String>,
-    /// The authority that signed etcd's certificate
+    /// CA certificate for verifying etcd
     #[arg(long, value_name = "FILE", requires = "etcd", help_heading = "From etcd 3")]
     pub(crate) etcd_cacert: Option<PathBuf>,
     /// A client certificate for etcd
     #[arg(long, value_name = "FILE", requires_all = ["etcd", "etcd_key"], help_heading = "From etcd 3")]
     pub(crate) etcd_cert: Option<PathBuf>,
-    /// Its key
+    /// Private key of --etcd-cert
     #[arg(
         long,
         value_name = "FILE",
@@ -473,53 +476,53 @@ pub(crate) struct ImportCommandArgs {
     pub(crate) etcd_key: Option<PathBuf>,
 }
 
-/// List, add, remove and change members of the store, and choose the one that leads.
+/// List, add, remove and update store members, and transfer leadership.
 ///
-/// A member that is added gets its vote by itself when it has caught up.
+/// A new member is promoted to voter automatically once it has caught up.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct MemberArgs {
     #[command(subcommand)]
     pub(crate) command: MemberCommand,
 }
 
-/// What can be done with members.
+/// Subcommands of `berth member`.
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum MemberCommand {
     /// List the members
     List,
     /// Add a member; start it afterwards with the settings printed
     Add {
-        /// Its name
+        /// Member name
         name: String,
-        /// Where the other members will reach it
+        /// Peer URL of the new member
         peer_url: String,
     },
-    /// Remove a member for good
+    /// Remove a member permanently
     Remove {
-        /// Its id
+        /// Member ID
         id: String,
     },
-    /// Give a member other peer URLs
+    /// Change a member's peer URLs
     Update {
-        /// Its id
+        /// Member ID
         id: String,
-        /// Where the other members will reach it, separated by commas
+        /// New peer URLs, comma-separated
         peer_urls: String,
     },
-    /// Make another member lead
+    /// Transfer leadership to another member
     MoveLeader {
-        /// Its id or name; the member that has most of the log if it is left out
+        /// ID or name of the new leader; defaults to the member with the most up-to-date log
         #[arg(value_name = "ID|NAME")]
         member: Option<String>,
     },
 }
 
-/// Ask every member for its health.
+/// Check the health of every member.
 ///
-/// Exit code 5 says that not all of them are healthy.
+/// Exit code 5 means that at least one member is unhealthy.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct HealthArgs {
-    /// Again every ten seconds until Ctrl-C
+    /// Repeat every ten seconds until Ctrl-C
     #[arg(short, long)]
     pub(crate) forever: bool,
 }

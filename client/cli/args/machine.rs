@@ -1,10 +1,10 @@
-//! Flags of `berth machine`, which are docker-machine's.
+//! Flags of `berth machine`, matching docker-machine's.
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
 
-/// What can be done with machines.
+/// Subcommands of `berth machine`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum MachineCommand {
     Create(Box<MachineCreateArgs>),
@@ -16,26 +16,26 @@ pub(crate) enum MachineCommand {
     Env(MachineEnvArgs),
     /// Print the flags that connect docker's client to a machine
     Config(MachineName),
-    /// Print the name of the machine that DOCKER_HOST names
+    /// Print the name of the machine that DOCKER_HOST points to
     Active,
     /// Open a shell on a machine, or run a command there
     Ssh {
         /// The machine
         #[arg(value_name = "NAME")]
         machine: String,
-        /// A command line for its shell
+        /// Command to run in the machine's shell
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         command: Vec<String>,
     },
-    /// Copy files to and from machines, whose files are NAME:PATH
+    /// Copy files to and from machines; remote paths are NAME:PATH
     Scp(MachineScpArgs),
     /// Print the addresses of machines
     Ip(MachineNames),
-    /// Print where a machine's engine listens
+    /// Print the URL of a machine's engine
     Url(MachineName),
-    /// Print whether a machine runs
+    /// Print whether a machine is running
     Status(MachineName),
-    /// Print what is known of a machine, as JSON
+    /// Print details of a machine as JSON
     Inspect {
         /// A template, such as {{.Driver.IPAddress}}
         #[arg(short = 'f', long = "format", id = "template", value_name = "TEMPLATE")]
@@ -47,41 +47,41 @@ pub(crate) enum MachineCommand {
     Start(MachineNames),
     /// Stop local and virtual machines, and their containers first
     Stop(MachineNames),
-    /// End local and virtual machines at once, as a power cut does
+    /// Power off local and virtual machines immediately
     Kill(MachineNames),
     /// Reboot machines
     Restart(MachineNames),
-    /// Replace berth on machines by this one, one machine at a time; their containers run on
+    /// Upgrade machines to this berth binary, one at a time; their containers keep running
     Upgrade(MachineNames),
-    /// Give machines new certificates for docker's clients; the old ones become void
+    /// Regenerate machines' TLS certificates for Docker clients, invalidating the old ones
     RegenerateCerts {
         #[command(flatten)]
         machines: MachineNames,
-        /// Do not ask
+        /// Do not prompt for confirmation
         #[arg(short, long)]
         force: bool,
     },
-    /// Take machines out of the cluster
+    /// Remove machines from the cluster
     ///
     /// A local or virtual machine is deleted with all its data. Any other keeps berth, its containers and its data.
     Rm {
         #[command(flatten)]
         machines: MachineNames,
-        /// Also a machine that cannot be reached, and do not ask
+        /// Remove even an unreachable machine, and do not prompt
         #[arg(short, long)]
         force: bool,
-        /// Do not ask
+        /// Do not prompt for confirmation
         #[arg(short, long)]
         yes: bool,
     },
 }
 
-/// Where a machine comes from.
+/// The driver that provisions a machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum DriverName {
-    /// Any Linux that ssh reaches
+    /// Any Linux machine reachable over ssh
     Generic,
-    /// Namespaces of this host, to try a cluster out
+    /// Linux namespaces on this host, for trying out a cluster
     Local,
     /// A virtual machine on this host, from an image with cloud-init
     Qemu,
@@ -89,69 +89,69 @@ pub(crate) enum DriverName {
 
 /// Install berth on a machine, and have it join the cluster
 ///
-/// It copies this program to /usr/local/bin, sets the machine's host name, and starts a service with the settings in /etc/berth. The
-/// engine there listens for docker's clients with TLS. If it fails, the same command can be given again.
+/// Copies this binary to /usr/local/bin, sets the machine's host name, and starts a service configured in
+/// /etc/berth. The engine accepts Docker clients over TLS. The command can be rerun after a failure.
 ///
 /// Example: berth machine create -d generic --generic-ip-address 10.0.0.2 b
 #[derive(Debug, Clone, Args)]
 pub(crate) struct MachineCreateArgs {
-    /// The name of the machine, and of the host that it becomes
+    /// Machine name, also used as its host name in the cluster
     pub(crate) name: String,
-    /// Where the machine comes from
+    /// Driver that provisions the machine
     #[arg(short, long, value_enum, default_value = "generic")]
     pub(crate) driver: DriverName,
-    /// Its address, its name, or a name in ssh's settings
+    /// IP address, host name or ssh config alias of the machine
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) generic_ip_address: Option<String>,
-    /// The user for ssh: root, or one who may use sudo without a password; ssh's own choice unless given
+    /// SSH user: root, or a user with passwordless sudo; defaults to ssh's default
     #[arg(long, value_name = "USER")]
     pub(crate) generic_ssh_user: Option<String>,
-    /// The private key for ssh; its agent and its usual keys count too
+    /// SSH private key; the ssh agent and the default keys are also used
     #[arg(long, value_name = "FILE")]
     pub(crate) generic_ssh_key: Option<PathBuf>,
-    /// The port of ssh
+    /// SSH port
     #[arg(long, value_name = "PORT")]
     pub(crate) generic_ssh_port: Option<u16>,
-    /// Settings for ssh, in place of ~/.ssh/config
+    /// SSH config file to use instead of ~/.ssh/config
     #[arg(long, value_name = "FILE")]
     pub(crate) generic_ssh_config: Option<PathBuf>,
-    /// The port of its engine for docker's clients
+    /// Docker API port of the machine's engine
     #[arg(long, value_name = "PORT", default_value_t = 2376, value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) generic_engine_port: u16,
-    /// Where the folders of local and virtual machines are
+    /// Parent directory for the data of local and virtual machines
     #[arg(long, value_name = "DIR", default_value = "/var/lib/berth-machines")]
     pub(crate) local_dir: PathBuf,
-    /// The image that a virtual machine boots a copy of: a disk with cloud-init, sshd and systemd
+    /// Base disk image, copied for the virtual machine; needs cloud-init, sshd and systemd
     #[arg(long, value_name = "FILE")]
     pub(crate) qemu_image: Option<PathBuf>,
-    /// Its memory
+    /// Memory of the virtual machine
     #[arg(long, value_name = "MIB", default_value_t = 1024, value_parser = clap::value_parser!(u32).range(256..))]
     pub(crate) qemu_memory: u32,
-    /// Its processors
+    /// Number of virtual CPUs
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) qemu_cpu_count: u16,
-    /// The size of its disk, unless the image is larger
+    /// Disk size, unless the image is larger
     #[arg(long, value_name = "MIB", default_value_t = 20_000)]
     pub(crate) qemu_disk_size: u32,
-    /// Emulate its processors, also where there is KVM
+    /// Emulate the CPUs even if KVM is available
     #[arg(long)]
     pub(crate) qemu_no_kvm: bool,
-    /// Where the other hosts reach it; the address on its way to them unless given
+    /// Address advertised to the other hosts; defaults to the source address of the machine's route to them
     #[arg(long, value_name = "ADDR[:PORT]")]
     pub(crate) advertise_addr: Option<String>,
-    /// A label of the host; may be given several times, as the next four
+    /// Host label; this flag and the next four may be repeated
     #[arg(long, value_name = "NAME=VALUE")]
     pub(crate) engine_label: Vec<String>,
     /// Any flag of berth dev, without its dashes
     #[arg(long, value_name = "FLAG=VALUE")]
     pub(crate) engine_opt: Vec<String>,
-    /// A registry that it may reach without TLS
+    /// Registry that the engine may use without TLS
     #[arg(long, value_name = "HOST[:PORT]")]
     pub(crate) engine_insecure_registry: Vec<String>,
-    /// A mirror that it asks before Docker Hub
+    /// Registry mirror to try before Docker Hub
     #[arg(long, value_name = "URL")]
     pub(crate) engine_registry_mirror: Vec<String>,
-    /// A further name or address in its certificate
+    /// Additional name or address (SAN) for the machine's certificate
     #[arg(long, value_name = "NAME")]
     pub(crate) tls_san: Vec<String>,
 }
@@ -159,10 +159,10 @@ pub(crate) struct MachineCreateArgs {
 /// Flags of `berth machine ls`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct MachineLsArgs {
-    /// Only their names
+    /// Print only machine names
     #[arg(short, long)]
     pub(crate) quiet: bool,
-    /// Only those with this driver, state, part of a name, or label
+    /// Filter by driver, state, name substring or label
     #[arg(long, value_name = "KIND=VALUE")]
     pub(crate) filter: Vec<String>,
     /// A template, such as {{.Name}} {{.State}}
@@ -170,7 +170,7 @@ pub(crate) struct MachineLsArgs {
     pub(crate) format: Option<String>,
 }
 
-/// A shell whose words `env` knows.
+/// A shell syntax supported by `berth machine env`.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub(crate) enum UserShell {
     #[value(aliases = ["sh", "zsh", "dash"])]
@@ -188,7 +188,7 @@ pub(crate) struct MachineEnvArgs {
     /// Unset the variables instead
     #[arg(short, long)]
     pub(crate) unset: bool,
-    /// The shell to write for; that of SHELL unless given
+    /// Shell syntax to print; defaults to that of $SHELL
     #[arg(long, value_enum)]
     pub(crate) shell: Option<UserShell>,
 }
@@ -196,11 +196,11 @@ pub(crate) struct MachineEnvArgs {
 /// Flags of `berth machine scp`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct MachineScpArgs {
-    /// What to copy
+    /// Source path
     pub(crate) source: String,
-    /// Where to
+    /// Destination path
     pub(crate) target: String,
-    /// Folders with all that is in them
+    /// Copy directories recursively
     #[arg(short, long)]
     pub(crate) recursive: bool,
     /// Show no progress

@@ -3,10 +3,11 @@
 use berth_sdk::Endpoint;
 use clap::{ArgGroup, Args};
 
-/// Send notices when services lose instances, and when the store has no majority.
+/// Send notifications when services lose instances or the store loses quorum.
 ///
-/// All losses within a second are one JSON document: `text` describes them in words, and `notices` has the time, the reason and the
-/// number of remaining instances for each. A notice that cannot be delivered is tried five times. Restarts are not reported.
+/// Losses within one second are batched into one JSON document: `text` is a readable summary, and `notices`
+/// has the time, reason and number of remaining instances for each. Delivery is attempted five times.
+/// Restarts are not reported.
 ///
 /// Example: berth notify --url "$CHAT_HOOK"
 #[derive(Debug, Clone, Args)]
@@ -18,15 +19,15 @@ pub(crate) struct NotifyArgs {
     /// URL to send the document to, by POST
     #[arg(long, value_name = "URL", value_parser = parse_url, group = "receiver")]
     pub(crate) url: Option<HookUrl>,
-    /// Only these services; all without it
+    /// Services to report on; defaults to all
     #[arg(long, value_name = "NAME[,..]", value_delimiter = ',')]
     pub(crate) service: Vec<String>,
-    /// Directory of the store that engines register containers in
+    /// Key prefix under which engines register containers
     #[arg(long, env, value_name = "KEY", default_value = "/services")]
     pub(crate) prefix: String,
 }
 
-/// Where notices are sent.
+/// The webhook URL that notifications are sent to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct HookUrl {
     pub(crate) server: Endpoint,

@@ -9,57 +9,58 @@ use super::tls::GatewayTlsFlags;
 
 /// Take a backup of a live store
 ///
-/// One consistent image of one member: keys, hidden ones too, with their indexes and times to live, and the history for watches.
-/// The file is checked on arrival, is on the disk before it gets its name, and never replaces another one. It has every write that
-/// was acknowledged before the backup began.
+/// Writes a consistent snapshot of one member: all keys, including hidden ones, with their indexes and TTLs,
+/// and the watch history. The file is verified after download, synced to disk before it is renamed into
+/// place, and never overwrites another file. It contains every write acknowledged before the backup started.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct BackupArgs {
-    /// The file to make
+    /// Backup file to create
     pub(crate) file: PathBuf,
     /// Save the state of one member without a quorum; the last writes may be missing
     #[arg(long)]
     pub(crate) stale: bool,
 }
 
-/// Make the data directory of a new cluster from a backup or a snapshot of etcd
+/// Create the data directory of a new cluster from a backup or an etcd snapshot
 ///
-/// The member has new ids, so that members of the old cluster can never join it. For a cluster of several run it once
-/// for each member, from the same file and with the same list, and start all of them with that list:
+/// The member gets new IDs, so members of the old cluster can never join it. For a multi-member cluster, run
+/// this once per member with the same file and member list, and start all members with that list:
 ///
 /// berth restore FILE --data-dir DIR --name a --initial-cluster a=http://HOST:2380,b=..,c=..
 ///
 /// berth store --data-dir DIR --name a --listen-peer HOST:2380 --initial-cluster a=http://HOST:2380,b=..,c=..
 #[derive(Debug, Clone, Args)]
 pub(crate) struct RestoreArgs {
-    /// What `berth backup` or `etcdctl snapshot save` wrote
+    /// File written by `berth backup` or `etcdctl snapshot save`
     pub(crate) file: PathBuf,
-    /// The directory to make; it must not be there yet, or be empty
+    /// Data directory to create; must be empty or not exist
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: PathBuf,
     /// The member's name
     #[arg(long, value_name = "NAME", default_value = "default")]
     pub(crate) name: String,
-    /// All members that are restored from this file, this one too; without it the member is alone
+    /// All members restored from this file, including this one; defaults to a single-member cluster
     #[arg(long, value_name = "NAME=URL[,..]")]
     pub(crate) initial_cluster: Option<String>,
-    /// Tells apart clusters that are restored from the same file to the same URLs; the same for all members
+    /// Distinguishes clusters restored from the same file to the same URLs; must be the same on all members
     #[arg(long, value_name = "TOKEN", default_value = "berth-cluster")]
     pub(crate) initial_cluster_token: String,
-    /// Take a database of etcd that has no checksum at its end, such as a copy of member/snap/db
+    /// Accept an etcd database without a trailing checksum, such as a copy of member/snap/db
     #[arg(long)]
     pub(crate) skip_hash_check: bool,
-    /// A member's DATA/cluster, whose key decrypts the records of hosts and containers; the one beside DATA/store unless given
+    /// A member's DATA/cluster directory, whose key decrypts the host and container records; defaults to the
+    /// one next to DATA/store
     #[arg(long, value_name = "DIR")]
     pub(crate) cluster_dir: Option<PathBuf>,
 }
 
 /// Run a gateway to a store
 ///
-/// It stores no keys and forwards requests and watches to a member that answers. It follows changes of the membership. Members are
-/// named with --endpoints, --initial-cluster, --discovery or --discovery-srv.
+/// The gateway stores no keys and forwards requests and watches to a reachable member. It tracks membership
+/// changes. Specify the members with --endpoints, --initial-cluster, --discovery or --discovery-srv.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ProxyArgs {
-    /// Addresses for clients, separated by commas; port 0 takes a free one
+    /// Client listen addresses, comma-separated; port 0 picks a free port
     #[arg(
         long,
         visible_alias = "listen-client-urls",
@@ -69,25 +70,25 @@ pub(crate) struct ProxyArgs {
         default_value = "127.0.0.1:2379,127.0.0.1:4001"
     )]
     pub(crate) listen_client: Vec<String>,
-    /// Members by the addresses that they have for each other, in place of --endpoints
+    /// Members by their peer URLs, instead of --endpoints
     #[arg(long, env, value_name = "NAME=URL[,..]")]
     pub(crate) initial_cluster: Option<String>,
-    /// Domain whose SRV records (_etcd-client._tcp, _etcd-server._tcp) name the members, in place of --endpoints
+    /// Domain whose SRV records (_etcd-client._tcp, _etcd-server._tcp) list the members, instead of --endpoints
     #[arg(long, env, value_name = "DOMAIN")]
     pub(crate) discovery_srv: Option<String>,
-    /// Directory in another store where the members that form the cluster find each other, in place of --endpoints
+    /// Discovery URL (a directory in another store) that the cluster was bootstrapped with, instead of --endpoints
     #[arg(long, env, value_name = "URL")]
     pub(crate) discovery: Option<String>,
     /// HTTP proxy for --discovery
     #[arg(long, env, value_name = "HOST:PORT")]
     pub(crate) discovery_proxy: Option<String>,
-    /// The cluster, if the domain has several: _etcd-client-NAME._tcp
+    /// Cluster name, if the domain has several clusters: _etcd-client-NAME._tcp
     #[arg(long, env, value_name = "NAME")]
     pub(crate) discovery_srv_name: Option<String>,
-    /// DNS server for the records; those of /etc/resolv.conf unless given
+    /// DNS server for the SRV lookup; defaults to those in /etc/resolv.conf
     #[arg(long, env, value_name = "IP:PORT")]
     pub(crate) dns_server: Option<SocketAddr>,
-    /// Let only GET through
+    /// Allow only GET requests
     #[arg(long, env = "BERTH_PROXY_READ_ONLY")]
     pub(crate) read_only: bool,
     /// Milliseconds until a failed member is tried again
@@ -99,7 +100,7 @@ pub(crate) struct ProxyArgs {
         default_value_t = 5_000
     )]
     pub(crate) failure_wait: u64,
-    /// Milliseconds between two requests for the list of members
+    /// Member list refresh interval, in milliseconds
     #[arg(
         long,
         alias = "proxy-refresh-interval",
@@ -108,7 +109,7 @@ pub(crate) struct ProxyArgs {
         default_value_t = 30_000
     )]
     pub(crate) refresh_interval: u64,
-    /// Milliseconds for a connection to a member
+    /// Timeout for connecting to a member, in milliseconds
     #[arg(
         long,
         alias = "proxy-dial-timeout",
@@ -117,7 +118,7 @@ pub(crate) struct ProxyArgs {
         default_value_t = 1_000
     )]
     pub(crate) dial_timeout: u64,
-    /// Milliseconds for a request to reach a member; 0: no limit
+    /// Timeout for sending a request to a member, in milliseconds; 0: no limit
     #[arg(
         long,
         alias = "proxy-write-timeout",
@@ -126,7 +127,7 @@ pub(crate) struct ProxyArgs {
         default_value_t = 5_000
     )]
     pub(crate) write_timeout: u64,
-    /// Milliseconds until a member's answer begins; 0: no limit, which watches need
+    /// Timeout for the start of a member's response, in milliseconds; 0: no limit, which watches need
     #[arg(
         long,
         alias = "proxy-read-timeout",

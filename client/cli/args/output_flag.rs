@@ -1,13 +1,13 @@
-//! `-o` where docker has it for something else than the format of results.
+//! Handles commands where docker uses `-o` for something other than the output format.
 
 use clap::{Args, ValueEnum as _};
 
 use super::{Format, Output};
 
-/// For commands that write a file: its name stands behind `-o`, and the format of results in front of the command.
+/// For commands that write a file: `-o` names the file, and the output format goes before the subcommand.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct FileOutput {
-    /// The flag of all commands, under another name: the parser then takes that from this command
+    /// Shadows the global output flag under another name, which frees `-o` for this command
     #[arg(
         id = "format",
         long = "output-format",
@@ -18,13 +18,13 @@ pub(crate) struct FileOutput {
     _format: Option<Format>,
 }
 
-/// For commands that make something with options of its driver.
+/// For create commands where `-o` is a driver option.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct DriverOptions {
-    /// An option of the driver
+    /// Set a driver option
     #[arg(short = 'o', long, value_name = "KEY=VALUE")]
     opt: Vec<String>,
-    /// Text for people, or JSON documents
+    /// Output format: text or JSON
     #[arg(
         id = "format",
         long = "output",
@@ -36,7 +36,7 @@ pub(crate) struct DriverOptions {
 }
 
 impl DriverOptions {
-    /// The options. A format may stand among them: `-o json` means that in all other commands.
+    /// Separates driver options from output formats, so that `-o json` works as in all other commands.
     pub(crate) fn split(self, output: Output) -> (Vec<String>, Output) {
         let format = |arg: &String| Format::from_str(arg, false).ok();
         let (formats, options): (Vec<_>, Vec<_>) =

@@ -1,4 +1,4 @@
-//! Flags of `berth register`; the same words stand in its file of services.
+//! Flags of `berth register`; its services file uses the same names.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -15,11 +15,12 @@ use super::servers::layout;
 use berth_discovery::announce::key_segment_error;
 use berth_discovery::endpoints::is_host;
 
-/// Register a process outside containers while it runs.
+/// Register a non-container process as a service while it runs.
 ///
-/// Clients find it like a container of that name: by `berth lookup`, DNS and templates. With COMMAND it stays registered while the
-/// command runs; the keys are removed before the command gets SIGTERM, and the exit code is that of the command. The command ends
-/// if this process is killed. Without COMMAND the service stays registered until Ctrl-C.
+/// Clients discover it like a container of that name: through `berth lookup`, DNS and templates. With COMMAND
+/// it stays registered while the command runs; the keys are removed before the command gets SIGTERM, and the
+/// exit code is the command's. The command is terminated if this process is killed. Without COMMAND the
+/// service stays registered until Ctrl-C.
 ///
 /// Example: berth register --name db --addr 10.0.0.5:5432 --check tcp -- postgres -D /data
 #[derive(Debug, Clone, Args)]
@@ -28,19 +29,19 @@ use berth_discovery::endpoints::is_host;
 pub(crate) struct RegisterArgs {
     #[command(flatten)]
     pub(crate) service: ServiceFlags,
-    /// Register all services of a YAML, JSON or TOML file, and read it again when it changes and at SIGHUP
+    /// Register all services in a YAML, JSON or TOML file, reloading it on change and on SIGHUP
     ///
-    /// It has the names of the services, and below each the flags of this command by their names.
+    /// The file maps each service name to settings named like this command's flags.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["tag", "check"])]
     pub(crate) file: Option<PathBuf>,
     /// Seconds that the keys outlive this process if it is killed; it renews them after a third of that time
     #[arg(long, env, value_name = "SECONDS", default_value_t = 30,
         value_parser = clap::value_parser!(u64).range(1..=86_400))]
     pub(crate) ttl: u64,
-    /// Directory of the store that services are registered in
+    /// Key prefix under which services are registered
     #[arg(long, env, value_name = "KEY", default_value = "/services")]
     pub(crate) prefix: String,
-    /// How services are registered, as for an engine: plain, json, skydns, registrator
+    /// Key layouts for registrations, as for an engine: plain, json, skydns, registrator
     #[arg(
         long,
         env,
@@ -56,51 +57,51 @@ pub(crate) struct RegisterArgs {
     pub(crate) command: Vec<OsString>,
 }
 
-/// What is said of one service, by flags or in a file.
+/// Settings of one service, from flags or from a file.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub(crate) struct ServiceFlags {
     /// Name of the service
     #[arg(long, value_name = "NAME", value_parser = parse_name)]
     pub(crate) name: Option<String>,
-    /// Where it answers; without a host, at the address of this host's default route
+    /// Service address; HOST defaults to this host's address on its default route
     #[arg(long, value_name = "[HOST]:PORT[/PROTO][,..]", value_delimiter = ',')]
     pub(crate) addr: Vec<ServiceAddress>,
-    /// Tags, as SERVICE_TAGS gives them to containers
+    /// Service tags, like SERVICE_TAGS for containers
     #[arg(long, value_name = "TAG[,..]", value_delimiter = ',')]
     pub(crate) tag: Vec<String>,
-    /// Health check: tcp, http:PATH, a whole URL or script:COMMAND; clients find the service only while it succeeds
+    /// Health check: tcp, http:PATH, a full URL or script:COMMAND; the service is discoverable only while it passes
     #[arg(long, value_name = "CHECK", value_parser = parse_check)]
     pub(crate) check: Option<ServiceCheck>,
-    /// Time between two checks
+    /// Health check interval
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = parse_check_duration)]
     pub(crate) interval: Duration,
-    /// Longest time of a check
+    /// Health check timeout
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = parse_check_duration)]
     pub(crate) timeout: Duration,
-    /// Failed checks in a row until the service is taken out
+    /// Consecutive failed checks before the service is deregistered
     #[arg(long, value_name = "NUMBER", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) retries: u32,
 }
 
-/// Where a service answers.
+/// The address of a service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ServiceAddress {
-    /// None for the address by which this host speaks with others.
+    /// `None` means this host's outbound address.
     pub(crate) host: Option<String>,
     pub(crate) port: u16,
     pub(crate) protocol: String,
 }
 
-/// How it is found out whether a service works.
+/// A service's health check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ServiceCheck {
-    /// Somebody takes connections.
+    /// Passes if a TCP connection succeeds.
     Tcp,
-    /// GET of this path is answered with a status below 400.
+    /// Passes if a GET of this path returns a status below 400.
     Http(String),
-    /// The same at this server, wherever the service answers.
+    /// An HTTP check against this endpoint instead of the service's address.
     Url(Endpoint, String),
-    /// This command line ends with 0.
+    /// Passes if this command exits with 0.
     Script(String),
 }
 
@@ -127,7 +128,7 @@ impl std::str::FromStr for ServiceAddress {
             .trim_end_matches(']')
             .parse::<IpAddr>();
         if host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified()) {
-            return Err("each host finds only itself there: name another address, or leave the host out");
+            return Err("other hosts cannot reach this address: use another one, or omit the host");
         }
         if !host.is_empty() && !is_host(host) {
             return Err("the host must be a name, an address, or an IPv6 address in brackets");
@@ -149,7 +150,7 @@ fn parse_check(text: &str) -> Result<ServiceCheck, &'static str> {
         None if text == "tcp" => Ok(ServiceCheck::Tcp),
         Some(("http" | "https", rest)) if rest.starts_with("//") => parse_url(text),
         Some(("http", path)) if path.starts_with('/') => Ok(ServiceCheck::Http(path.to_owned())),
-        Some(("http", _)) => Err("the path behind http: must begin with a slash"),
+        Some(("http", _)) => Err("the path after http: must begin with a slash"),
         Some(("script", line)) if !line.trim().is_empty() => Ok(ServiceCheck::Script(line.to_owned())),
         None | Some(_) => Err("it must be tcp, http:PATH, http://HOST/PATH or script:COMMAND"),
     }

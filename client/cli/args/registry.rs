@@ -1,4 +1,4 @@
-//! Images from registries and archives, and to them; names and meanings are docker's.
+//! Flags of the commands that transfer images to and from registries and archives; names and meanings match docker's.
 
 use std::path::PathBuf;
 
@@ -9,13 +9,13 @@ use super::output_flag::FileOutput;
 /// Pull images from a registry.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct PullArgs {
-    /// The image; without a registry that of Docker Hub, without a tag `latest`
+    /// The image; the registry defaults to Docker Hub and the tag to `latest`
     #[arg(value_name = "NAME[:TAG|@DIGEST]")]
     pub(crate) image: String,
     /// All tags of the repository
     #[arg(short, long)]
     pub(crate) all_tags: bool,
-    /// The platform; only that of this machine can be pulled
+    /// Platform to pull; only this machine's is supported
     #[arg(long, value_name = "OS/ARCHITECTURE")]
     pub(crate) platform: Option<String>,
     /// Print only the name
@@ -26,10 +26,10 @@ pub(crate) struct PullArgs {
 /// Push images to a registry.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct PushArgs {
-    /// The image, by a name that begins with its registry
+    /// Image name, including its registry
     #[arg(value_name = "NAME[:TAG]")]
     pub(crate) image: String,
-    /// All tags that the repository has here
+    /// Push all local tags of the repository
     #[arg(short, long)]
     pub(crate) all_tags: bool,
     /// Print only the name
@@ -45,7 +45,7 @@ pub(crate) struct SaveArgs {
     /// Images, by name or id; a name without a tag means all tags
     #[arg(required = true, value_name = "IMAGE")]
     pub(crate) images: Vec<String>,
-    /// Where to; standard output unless given
+    /// Output file; defaults to standard output
     #[arg(
         short = 'o',
         long = "output",
@@ -61,7 +61,7 @@ pub(crate) struct SaveArgs {
 /// Load images from an archive in docker's or OCI's format, compressed or not.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct LoadArgs {
-    /// The archive; standard input unless given
+    /// Archive to read; defaults to standard input
     #[arg(short, long, value_name = "FILE")]
     pub(crate) input: Option<PathBuf>,
     /// Print only the names
@@ -72,9 +72,9 @@ pub(crate) struct LoadArgs {
 /// Search images in a registry that supports it, such as Docker Hub.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct SearchArgs {
-    /// A part of the name; for a registry other than Docker Hub put its host in front: registry.example.org/app
+    /// Search term; for a registry other than Docker Hub, prefix its host: registry.example.org/app
     pub(crate) term: String,
-    /// Largest number of results
+    /// Maximum number of results
     #[arg(long, value_name = "NUMBER", default_value_t = 25, value_parser = clap::value_parser!(u8).range(1..=100))]
     pub(crate) limit: u8,
     /// Filters, such as stars=10 or is-official=true
@@ -85,12 +85,12 @@ pub(crate) struct SearchArgs {
     pub(crate) no_trunc: bool,
 }
 
-/// Show the steps that made an image, newest first.
+/// Show an image's build history, newest first.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct HistoryArgs {
     /// The image, by name or id
     pub(crate) image: String,
-    /// Ids only
+    /// Print only IDs
     #[arg(short, long)]
     pub(crate) quiet: bool,
     /// Do not shorten columns
@@ -101,12 +101,12 @@ pub(crate) struct HistoryArgs {
 /// Log in to a registry, for berth and docker alike.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct LoginArgs {
-    /// The registry; Docker Hub unless given
+    /// Registry; defaults to Docker Hub
     pub(crate) server: Option<String>,
-    /// The user; asked for unless given
+    /// User name; prompted for if omitted
     #[arg(short, long)]
     pub(crate) username: Option<String>,
-    /// The password; other users of this machine may see it there
+    /// Password; may be visible to other users of this machine
     #[arg(short, long, conflicts_with = "password_stdin")]
     pub(crate) password: Option<String>,
     /// Read the password from standard input
@@ -117,6 +117,6 @@ pub(crate) struct LoginArgs {
 /// Log out of a registry.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct LogoutArgs {
-    /// The registry; Docker Hub unless given
+    /// Registry; defaults to Docker Hub
     pub(crate) server: Option<String>,
 }

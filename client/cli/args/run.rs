@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{ArgAction, Args};
 
-/// Health checks, logs, mounts and what else a container may have.
+/// Health check, logging, mount and other additional container flags.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ExtraRunArgs {
     /// Attach to these streams only: stdin, stdout, stderr
@@ -16,7 +16,7 @@ pub(crate) struct ExtraRunArgs {
     /// Pull without output
     #[arg(long)]
     pub(crate) quiet: bool,
-    /// Signals go to the container
+    /// Forward signals to the container
     #[arg(
         long,
         value_name = "BOOL",
@@ -31,29 +31,29 @@ pub(crate) struct ExtraRunArgs {
     /// Command that checks whether the container is healthy
     #[arg(long, value_name = "COMMAND", help_heading = "Health")]
     pub(crate) health_cmd: Option<String>,
-    /// Time between two checks, such as 30s
+    /// Health check interval, such as 30s
     #[arg(long, value_name = "TIME", help_heading = "Health")]
     pub(crate) health_interval: Option<String>,
-    /// Time after which a check has failed
+    /// Health check timeout
     #[arg(long, value_name = "TIME", help_heading = "Health")]
     pub(crate) health_timeout: Option<String>,
-    /// Failures in a row that make it unhealthy
+    /// Consecutive failures before the container is unhealthy
     #[arg(long, value_name = "N", allow_hyphen_values = true, help_heading = "Health")]
     pub(crate) health_retries: Option<i64>,
-    /// Time after the start in which failures do not count
+    /// Grace period after start during which failed checks are ignored
     #[arg(long, value_name = "TIME", help_heading = "Health")]
     pub(crate) health_start_period: Option<String>,
-    /// Time between two checks in that time
+    /// Health check interval during the start period
     #[arg(long, value_name = "TIME", help_heading = "Health")]
     pub(crate) health_start_interval: Option<String>,
-    /// No check, also if the image has one
+    /// Disable health checks, including the image's
     #[arg(long, help_heading = "Health")]
     pub(crate) no_healthcheck: bool,
 
-    /// Where the output is kept: json-file or none
+    /// Log driver: json-file or none
     #[arg(long, value_name = "DRIVER", help_heading = "Process")]
     pub(crate) log_driver: Option<String>,
-    /// An option of the log, such as max-size=10m
+    /// Log driver option, such as max-size=10m
     #[arg(long, value_name = "NAME=VALUE", help_heading = "Process")]
     pub(crate) log_opt: Vec<String>,
     /// Read labels from a file
@@ -69,11 +69,11 @@ pub(crate) struct ExtraRunArgs {
     /// Mount a volume, a directory of the host or a tmpfs: type=bind,source=/a,target=/b,readonly
     #[arg(long, value_name = "KEY=VALUE[,..]", help_heading = "Files")]
     pub(crate) mount: Vec<String>,
-    /// The driver of volumes
+    /// Volume driver
     #[arg(long, value_name = "NAME", help_heading = "Files")]
     pub(crate) volume_driver: Option<String>,
 
-    /// Weight of reading and writing block devices, 10 to 1000
+    /// Block I/O weight, 10 to 1000
     #[arg(long, value_name = "N", help_heading = "Limits")]
     pub(crate) blkio_weight: Option<u16>,
     /// How readily memory is swapped out, 0 to 100
@@ -82,11 +82,11 @@ pub(crate) struct ExtraRunArgs {
     /// Let processes wait at the memory limit instead of killing them
     #[arg(long, help_heading = "Limits")]
     pub(crate) oom_kill_disable: bool,
-    /// The cgroup above the container's
+    /// Parent cgroup of the container
     #[arg(long, value_name = "PATH", help_heading = "Limits")]
     pub(crate) cgroup_parent: Option<String>,
 
-    /// Whose users it has: host
-    #[arg(long, value_name = "MODE", help_heading = "Rights")]
+    /// User namespace: host
+    #[arg(long, value_name = "MODE", help_heading = "Privileges")]
     pub(crate) userns: Option<String>,
 }

@@ -19,7 +19,7 @@ pub(crate) struct StoreFlags {
     /// The member's name
     #[arg(long, env, default_value = "default", help_heading = "Store")]
     pub(crate) name: String,
-    /// Addresses for clients, separated by commas; port 0 takes a free one
+    /// Client listen addresses, comma-separated; port 0 picks a free port
     #[arg(
         long,
         alias = "listen-client-urls",
@@ -30,7 +30,7 @@ pub(crate) struct StoreFlags {
         help_heading = "Store"
     )]
     pub(crate) listen_client: Vec<String>,
-    /// Address for the other members of the cluster
+    /// Listen address for peer traffic
     #[arg(
         long,
         alias = "listen-peer-urls",
@@ -40,7 +40,7 @@ pub(crate) struct StoreFlags {
         help_heading = "Store"
     )]
     pub(crate) listen_peer: String,
-    /// URLs that clients are told to use; where the store listens unless given
+    /// Client URLs to advertise; defaults to the client listen addresses
     #[arg(
         long,
         env,
@@ -49,7 +49,7 @@ pub(crate) struct StoreFlags {
         help_heading = "Store"
     )]
     pub(crate) advertise_client_urls: Vec<String>,
-    /// URLs that the other members are told to use; where this one listens for them unless given
+    /// Peer URLs to advertise to the other members; defaults to the peer listen address
     #[arg(
         long,
         env,
@@ -58,14 +58,14 @@ pub(crate) struct StoreFlags {
         help_heading = "Store"
     )]
     pub(crate) initial_advertise_peer_urls: Vec<String>,
-    /// All members that form the cluster, this one too; without it the member is alone
+    /// All initial members of the cluster, including this one; defaults to a single-member cluster
     ///
-    /// It counts at the first start only: a data directory that holds a member goes on as that one.
+    /// Used only on the first start: an initialized data directory keeps its member identity.
     #[arg(long, env, value_name = "NAME=URL[,..]", help_heading = "Store")]
     pub(crate) initial_cluster: Option<String>,
-    /// Directory in another store where the members that form the cluster find each other, in place of --initial-cluster
+    /// Discovery URL (a directory in another store) for bootstrapping the cluster, instead of --initial-cluster
     ///
-    /// Beforehand: curl URL/_config/size -X PUT -d value=3
+    /// Set the cluster size first: curl URL/_config/size -X PUT -d value=3
     #[arg(long, env, value_name = "URL", help_heading = "Store")]
     pub(crate) discovery: Option<String>,
     /// HTTP proxy for --discovery
@@ -81,18 +81,18 @@ pub(crate) struct StoreFlags {
         help_heading = "Store"
     )]
     pub(crate) discovery_fallback: String,
-    /// Domain whose SRV records name the members that form the cluster, in place of --initial-cluster
+    /// Domain whose SRV records list the initial members, instead of --initial-cluster
     ///
-    /// _etcd-server._tcp.DOMAIN and _etcd-server-ssl._tcp.DOMAIN are asked for; this member is known by its address.
+    /// Queries _etcd-server._tcp.DOMAIN and _etcd-server-ssl._tcp.DOMAIN; this member is identified by its address.
     #[arg(long, env, value_name = "DOMAIN", help_heading = "Store")]
     pub(crate) discovery_srv: Option<String>,
-    /// The cluster, if the domain has several: _etcd-server-NAME._tcp
+    /// Cluster name, if the domain has several clusters: _etcd-server-NAME._tcp
     #[arg(long, env, value_name = "NAME", help_heading = "Store")]
     pub(crate) discovery_srv_name: Option<String>,
-    /// DNS server for the records; those of /etc/resolv.conf unless given
+    /// DNS server for the SRV lookup; defaults to those in /etc/resolv.conf
     #[arg(long, env, value_name = "IP:PORT", help_heading = "Store")]
     pub(crate) dns_server: Option<SocketAddr>,
-    /// new: the members named form a cluster now. existing: this one was added to a cluster that is there, and joins it
+    /// new: bootstrap a cluster from the listed members. existing: join a running cluster that this member was added to
     #[arg(
         long,
         env,
@@ -102,7 +102,7 @@ pub(crate) struct StoreFlags {
         help_heading = "Store"
     )]
     pub(crate) initial_cluster_state: String,
-    /// Tells apart clusters that are formed at the same URLs; the same for all members
+    /// Distinguishes clusters bootstrapped at the same URLs; must be the same on all members
     #[arg(
         long,
         env,
@@ -111,13 +111,13 @@ pub(crate) struct StoreFlags {
         help_heading = "Store"
     )]
     pub(crate) initial_cluster_token: String,
-    /// Leave a cluster whose majority is lost, and go on alone with what is in the data directory
+    /// Recover from quorum loss by starting a single-member cluster from the data directory
     ///
-    /// The member is the first of a new cluster then, to which others can be added; those of the old one can never join it. It is
-    /// refused while a majority answers. Once done it is not done again: a flag that was forgotten does no harm.
+    /// New members can then be added; members of the old cluster can never join. Rejected while a quorum is
+    /// still reachable. It takes effect only once, so leaving the flag set is harmless.
     #[arg(long, env, help_heading = "Store")]
     pub(crate) force_new_cluster: bool,
-    /// Entries of the log between two snapshots
+    /// Number of log entries between snapshots
     #[arg(
         long,
         env,
@@ -127,13 +127,13 @@ pub(crate) struct StoreFlags {
         help_heading = "Store"
     )]
     pub(crate) snapshot_count: u64,
-    /// Milliseconds between two heartbeats of a leader
+    /// Leader heartbeat interval, in milliseconds
     #[arg(long, env, value_name = "MS", default_value_t = 100, help_heading = "Store")]
     pub(crate) heartbeat_interval: u64,
-    /// Milliseconds without a heartbeat until the members elect another leader: at least 5 heartbeats
+    /// Milliseconds without a heartbeat before a new election starts; at least 5 heartbeat intervals
     #[arg(long, env, value_name = "MS", default_value_t = 1_000, help_heading = "Store")]
     pub(crate) election_timeout: u64,
-    /// Connections of all clients; more wait until others end. A low limit of open files lowers it
+    /// Maximum number of client connections; further ones wait for a free slot. Capped by the open-file limit
     #[arg(
         long,
         env,
@@ -143,7 +143,7 @@ pub(crate) struct StoreFlags {
         help_heading = "Store"
     )]
     pub(crate) max_connections: usize,
-    /// Connections from one address (IPv6: from one /64 network); another one is closed at once
+    /// Maximum connections per client address (IPv6: per /64); further ones are closed immediately
     #[arg(
         long,
         env,
@@ -153,7 +153,7 @@ pub(crate) struct StoreFlags {
         help_heading = "Store"
     )]
     pub(crate) max_connections_per_address: usize,
-    /// Open watches of v2; another one is refused with 503
+    /// Maximum number of open v2 watches; further ones are rejected with 503
     #[arg(
         long,
         env,
@@ -163,12 +163,12 @@ pub(crate) struct StoreFlags {
         help_heading = "Store"
     )]
     pub(crate) max_watches: usize,
-    /// Memory that the store plans with, such as 2g; without it the limit of its cgroup, or the machine's memory
+    /// Memory budget of the store, such as 2g; defaults to its cgroup limit or the machine's memory
     #[arg(long, env, value_name = "SIZE", value_parser = parse_memory_budget, help_heading = "Store")]
     pub(crate) memory_budget: Option<u64>,
     #[command(flatten)]
     pub(crate) v3: V3Flags,
-    /// Origins whose web pages may read answers, separated by commas; * for all
+    /// Allowed CORS origins, comma-separated; * for all
     #[arg(
         long,
         env,
@@ -177,7 +177,7 @@ pub(crate) struct StoreFlags {
         help_heading = "Store"
     )]
     pub(crate) cors: String,
-    /// Hosts that requests without TLS may name; others are refused. All without it, and with *
+    /// Allowed Host header values for non-TLS requests; others are rejected. Unset or * allows all
     #[arg(
         long,
         env,
@@ -186,7 +186,7 @@ pub(crate) struct StoreFlags {
         help_heading = "Store"
     )]
     pub(crate) host_whitelist: Vec<String>,
-    /// Addresses where /metrics and /health are served by themselves; with https:// over the TLS for clients
+    /// Additional addresses that serve only /metrics and /health; https:// uses the client TLS settings
     #[arg(
         long,
         alias = "listen-metrics-urls",
@@ -200,7 +200,7 @@ pub(crate) struct StoreFlags {
     pub(crate) tls: TlsFlags,
 }
 
-/// With less, the largest request would not fit into its share.
+/// Requires at least 128 MiB; with less, the largest request would exceed its share of the budget.
 fn parse_memory_budget(text: &str) -> Result<u64, &'static str> {
     let bytes = u64::try_from(berth_wire::size::bytes(text)?).ok();
     bytes
@@ -208,7 +208,7 @@ fn parse_memory_budget(text: &str) -> Result<u64, &'static str> {
         .ok_or("it must be at least 128m")
 }
 
-/// A bound of nothing would serve nobody.
+/// Parses a limit, rejecting 0, which would block all clients.
 fn at_least_one(text: &str) -> Result<usize, String> {
     match text.parse() {
         Ok(0) | Err(_) => Err("it must be a number of at least 1".to_owned()),
@@ -216,7 +216,7 @@ fn at_least_one(text: &str) -> Result<usize, String> {
     }
 }
 
-/// Without a scheme or a port: each published port has its own.
+/// Parses a host without scheme or port; the port comes from each published port.
 fn parse_host(text: &str) -> Result<String, String> {
     let is_address = text.parse::<std::net::IpAddr>().is_ok();
     if !is_address && text.contains([':', '/', ' ']) {
@@ -257,19 +257,20 @@ pub(crate) struct EngineFlags {
     pub(crate) listen: Vec<String>,
     #[command(flatten)]
     pub(crate) tls: ApiTls,
-    /// Revoked certificates of the API's clients: lists in PEM, or one in DER
+    /// Certificate revocation lists for API clients: one or more in PEM, or one in DER
     #[arg(long, env = "BERTH_TLS_CRL", value_name = "FILE", help_heading = "Engine")]
     pub(crate) tlscrl: Option<PathBuf>,
-    /// Group that may use the socket besides root; docker unless given, if there is such a group
+    /// Group that may use the socket besides root; defaults to docker if that group exists
     #[arg(long, env, value_name = "GROUP", help_heading = "Engine")]
     pub(crate) socket_group: Option<String>,
-    /// Handle TLS and HTTP of clients in a process without root and without capabilities
+    /// Handle client TLS and HTTP in a separate non-root process with no capabilities
     ///
-    /// It sees no file and no network of the host, and can make no system calls but those that move bytes between open sockets. The
-    /// engine behind it, still root, takes requests of a known form. If that process ends, so does this one; containers run on.
+    /// The front-end process has no access to the host's files or network, and may only use syscalls that
+    /// move bytes between open sockets. The engine behind it still runs as root and accepts only requests in
+    /// a known format. If the front end exits, so does the engine; containers keep running.
     #[arg(long, env, help_heading = "Engine")]
     pub(crate) privilege_split: bool,
-    /// User of that process, by number or name; run nothing else as this user
+    /// User of the front-end process, by ID or name; run nothing else as this user
     #[arg(
         long,
         env,
@@ -282,11 +283,11 @@ pub(crate) struct EngineFlags {
     /// Name of the network bridge
     #[arg(long, env, default_value = "berth0", help_heading = "Engine")]
     pub(crate) bridge: String,
-    /// Addresses of the containers, such as 172.29.0.0/16; unless given, the first start takes a /20 that the host does not use,
-    /// and the later ones keep it
+    /// Container subnet, such as 172.29.0.0/16; by default the first start picks a /20 that the host does not
+    /// use, and later starts keep it
     #[arg(long, env, value_name = "CIDR", help_heading = "Engine")]
     pub(crate) subnet: Option<String>,
-    /// Block of addresses, and the length of each prefix, for networks that are made without a subnet; may be given several times
+    /// Address pool and prefix length for networks created without a subnet; may be repeated
     #[arg(
         long,
         env,
@@ -295,7 +296,7 @@ pub(crate) struct EngineFlags {
         help_heading = "Engine"
     )]
     pub(crate) default_address_pool: Vec<AddressPool>,
-    /// Longest packet of the containers' networks; that of the host's default route unless given
+    /// MTU of container networks; defaults to that of the host's default route
     #[arg(
         long,
         env,
@@ -304,7 +305,7 @@ pub(crate) struct EngineFlags {
         help_heading = "Engine"
     )]
     pub(crate) mtu: Option<u32>,
-    /// Mirror of Docker Hub that the engine asks first; may be given several times
+    /// Docker Hub mirror to try first; may be repeated
     #[arg(long, env, value_name = "URL", value_delimiter = ',', help_heading = "Engine")]
     pub(crate) registry_mirror: Vec<String>,
     /// Registry (HOST, HOST:PORT or a network) to use without verified TLS, as registries on this host always are; may be given
@@ -320,7 +321,7 @@ pub(crate) struct EngineFlags {
     /// Name of the nftables table
     #[arg(long, env, default_value = "berth", help_heading = "Engine")]
     pub(crate) table: String,
-    /// Name of the cgroup above those of the containers
+    /// Name of the containers' parent cgroup
     #[arg(
         long,
         env,
@@ -329,10 +330,10 @@ pub(crate) struct EngineFlags {
         help_heading = "Engine"
     )]
     pub(crate) cgroup_parent: String,
-    /// Give containers users of their own: root in a container is a user of the host without rights
+    /// Run containers in a user namespace: container root maps to an unprivileged host user
     ///
-    /// The ranges are those of this user in /etc/subuid and /etc/subgid, as dockerd takes them; default stands for the
-    /// user dockremap. Images, containers and volumes of each range are apart, in a directory of their own.
+    /// Uses this user's ranges in /etc/subuid and /etc/subgid, as dockerd does; default means the user
+    /// dockremap. Each range keeps its images, containers and volumes in a separate directory.
     #[arg(
         long,
         env,
@@ -341,15 +342,15 @@ pub(crate) struct EngineFlags {
         help_heading = "Engine"
     )]
     pub(crate) userns_remap: Option<String>,
-    /// The same with these users and groups of the host, at least 65536, instead of a user's range
+    /// Like --userns-remap, but with an explicit range of at least 65536 host UIDs and GIDs
     #[arg(long, env, value_name = "FIRST+COUNT", help_heading = "Engine")]
     pub(crate) userns_range: Option<String>,
-    /// On SIGTERM stop the containers and take down bridge, table and cgroups
+    /// On SIGTERM, stop the containers and remove the bridge, nftables table and cgroups
     ///
-    /// Without it running containers go on, and the next start of the engine adopts them.
+    /// By default containers keep running, and the engine adopts them on its next start.
     #[arg(long, env, help_heading = "Engine")]
     pub(crate) stop_containers: bool,
-    /// Name or address by which others reach this host: published ports are registered there
+    /// Externally reachable name or address of this host, used to register published ports
     #[arg(
         long,
         env,
@@ -358,7 +359,7 @@ pub(crate) struct EngineFlags {
         help_heading = "Engine"
     )]
     pub(crate) advertise_host: Option<String>,
-    /// Seconds that a container's key outlives its engine, which renews it after a third of that time
+    /// TTL in seconds of a container's registration; the engine renews it after a third of that time
     #[arg(
         long,
         env,
@@ -368,7 +369,7 @@ pub(crate) struct EngineFlags {
         help_heading = "Engine"
     )]
     pub(crate) ttl: u64,
-    /// User that registers containers, if the users of the store are switched on
+    /// Store user for registering containers, if authentication is enabled
     #[arg(
         long,
         env,
@@ -377,7 +378,7 @@ pub(crate) struct EngineFlags {
         help_heading = "Engine"
     )]
     pub(crate) store_username: Option<String>,
-    /// Directory of the store that containers are registered in
+    /// Key prefix under which containers are registered
     #[arg(
         long,
         env,
@@ -386,7 +387,7 @@ pub(crate) struct EngineFlags {
         help_heading = "Engine"
     )]
     pub(crate) prefix: String,
-    /// How containers are registered, separated by commas: plain, json, skydns, registrator, traefik
+    /// Key layouts for registrations, comma-separated: plain, json, skydns, registrator, traefik
     #[arg(
         long,
         env,
@@ -400,7 +401,7 @@ pub(crate) struct EngineFlags {
     pub(crate) registry_layout: Vec<RegistryLayout>,
 }
 
-/// The words for the layouts.
+/// Name, value and help text of each registration layout.
 const LAYOUTS: [(&str, RegistryLayout, &str); 5] = [
     (
         "plain",
@@ -429,7 +430,7 @@ const LAYOUTS: [(&str, RegistryLayout, &str); 5] = [
     ),
 ];
 
-/// Reads a layout, and tells the help and completions of all.
+/// A value parser for layouts that also lists them in help and shell completions.
 pub(super) fn layout() -> impl TypedValueParser<Value = RegistryLayout> {
     let values = LAYOUTS.map(|(name, _, help)| PossibleValue::new(name).help(help));
     PossibleValuesParser::new(values).map(|name| {
@@ -444,11 +445,11 @@ pub(super) fn layout() -> impl TypedValueParser<Value = RegistryLayout> {
 ///
 /// For containers: docker -H unix:///run/berth/berth.sock run -d --name web -p 8000:80 IMAGE
 ///
-/// Both write one log to standard error; BERTH_LOG sets its level (error, warn, info, debug). SIGINT and SIGTERM end
-/// it cleanly, and a second start on the same data goes on where it was.
+/// Both log to standard error; BERTH_LOG sets the level (error, warn, info, debug). SIGINT and SIGTERM shut
+/// down cleanly, and a restart on the same data resumes from the previous state.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct DevArgs {
-    /// TOML file with flags of this command by their names; flags and variables count before it
+    /// TOML config file whose keys are this command's flag names; flags and environment variables override it
     ///
     /// For example: listen-client = ["10.0.0.1:2379"]
     #[arg(long, env, value_name = "FILE")]
@@ -456,10 +457,10 @@ pub(crate) struct DevArgs {
     /// Directory for all data: store/ and engine/ below it
     #[arg(long, env, value_name = "DIR", default_value = "/var/lib/berth")]
     pub(crate) data_dir: PathBuf,
-    /// A label of this host, for the constraints of containers in a cluster; may be given several times
+    /// Host label, used by placement constraints in a cluster; may be repeated
     #[arg(long, env, value_name = "NAME=VALUE", value_delimiter = ',')]
     pub(crate) label: Vec<String>,
-    /// Seconds that a host with a member of the store may be silent before this one, as a gateway, takes its place
+    /// Seconds that a store member's host may be unreachable before this host, if it is a gateway, replaces that member
     #[arg(long, env, value_name = "SECONDS", default_value_t = 600)]
     pub(crate) replace_member_after: u64,
     #[command(flatten)]
@@ -470,13 +471,14 @@ pub(crate) struct DevArgs {
     pub(crate) dns: DnsFlags,
 }
 
-/// Run a store alone.
+/// Run a store without an engine.
 ///
-/// It answers etcd's v2 keys API. A write is on the disk before it is answered. etcd's variables (ETCD_NAME, ETCD_INITIAL_CLUSTER, ..)
-/// count where neither a flag, nor a variable of ours, nor the settings file says otherwise.
+/// Serves etcd's v2 keys API. Writes are synced to disk before they are acknowledged. etcd's variables
+/// (ETCD_NAME, ETCD_INITIAL_CLUSTER, ..) apply unless overridden by a flag, a BERTH_ variable or the config
+/// file.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct StoreArgs {
-    /// TOML file with flags of this command by their names; flags and variables count before it
+    /// TOML config file whose keys are this command's flag names; flags and environment variables override it
     ///
     /// For example: listen-client = ["10.0.0.1:2379"]
     #[arg(long, env, value_name = "FILE")]
@@ -488,17 +490,17 @@ pub(crate) struct StoreArgs {
     pub(crate) store: StoreFlags,
     #[command(flatten)]
     pub(crate) dns: StoreDnsFlags,
-    /// End when standard input does
+    /// Exit when standard input is closed
     #[arg(long, hide = true)]
     pub(crate) until_stdin_ends: bool,
 }
 
-/// Run an engine alone.
+/// Run an engine without a store.
 ///
-/// It answers the Docker Engine API and registers running containers in the store given with --store.
+/// Serves the Docker Engine API and registers running containers in the store given with --store.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct EngineArgs {
-    /// TOML file with flags of this command by their names; flags and variables count before it
+    /// TOML config file whose keys are this command's flag names; flags and environment variables override it
     ///
     /// For example: listen-client = ["10.0.0.1:2379"]
     #[arg(long, env, value_name = "FILE")]
@@ -515,22 +517,22 @@ pub(crate) struct EngineArgs {
     pub(crate) engine: EngineFlags,
     #[command(flatten)]
     pub(crate) dns: DnsFlags,
-    /// End when standard input does
+    /// Exit when standard input is closed
     #[arg(long, hide = true)]
     pub(crate) until_stdin_ends: bool,
 }
 
-/// See everything once, on a store and an engine of its own in a temporary directory.
+/// Run a feature tour, using its own store and engine in a temporary directory.
 ///
-/// Every request is shown as a curl command line that can be pasted into another terminal (best with --keep). Every
-/// answer is checked; a wrong one ends the demo with exit code 1. Nothing stays behind in any case: no process,
-/// mount, network interface, firewall table, cgroup or file.
+/// Every request is shown as a curl command that can be pasted into another terminal (best with --keep).
+/// Every response is checked; an unexpected one aborts the demo with exit code 1. The demo always cleans up
+/// its processes, mounts, network interfaces, firewall tables, cgroups and files.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct DemoArgs {
     /// Leave everything up until Ctrl-C
     #[arg(long)]
     pub(crate) keep: bool,
-    /// Seconds that a container's key lives without its engine
+    /// TTL in seconds of a container's registration
     #[arg(
         long,
         value_name = "SECONDS",

@@ -1,4 +1,4 @@
-//! Flags of the commands that stay with a process: exec, attach, start; and of those that wait and listen.
+//! Flags of the commands that attach to a process (exec, attach, start), and of wait, events and logs.
 
 use std::path::PathBuf;
 
@@ -6,7 +6,7 @@ use clap::{ArgAction, Args};
 
 /// Run a command in a running container.
 ///
-/// Its output is printed as it comes, and the exit code is that of the command.
+/// Streams the command's output and exits with its exit code.
 ///
 /// Example: berth exec -it web sh
 #[derive(Debug, Clone, Args)]
@@ -20,19 +20,19 @@ pub(crate) struct ExecArgs {
         num_args = 2..
     )]
     words: Vec<String>,
-    /// Leave the command alone and return at once
+    /// Run the command in the background
     #[arg(short, long)]
     pub(crate) detach: bool,
-    /// Keep standard input open and send this command's to it
+    /// Keep standard input open and forward it to the command
     #[arg(short, long)]
     pub(crate) interactive: bool,
-    /// A terminal for the command
+    /// Allocate a TTY
     #[arg(short, long)]
     pub(crate) tty: bool,
-    /// Keys that leave it without ending it; ctrl-p,ctrl-q unless given
+    /// Key sequence for detaching; defaults to ctrl-p,ctrl-q
     #[arg(long, value_name = "KEYS")]
     pub(crate) detach_keys: Option<String>,
-    /// Set a variable of the environment; NAME alone takes it from here
+    /// Set an environment variable; NAME alone copies it from the current environment
     #[arg(short, long, value_name = "NAME=VALUE")]
     pub(crate) env: Vec<String>,
     /// Read variables from a file
@@ -44,13 +44,13 @@ pub(crate) struct ExecArgs {
     /// User and group, by name or number
     #[arg(short, long, value_name = "USER[:GROUP]")]
     pub(crate) user: Option<String>,
-    /// All rights of the host
+    /// Grant full host privileges
     #[arg(long)]
     pub(crate) privileged: bool,
 }
 
 impl ExecArgs {
-    /// A command in a container, with the streams of this process.
+    /// Arguments for running a command in a container, attached to this process's standard streams.
     pub(crate) fn new(container: &str, command: &[String]) -> Self {
         let container = std::iter::once(container.to_owned());
         Self {
@@ -78,20 +78,20 @@ impl ExecArgs {
     }
 }
 
-/// Attach to a running container: its output comes here, and what is typed goes to it.
+/// Attach standard input and output to a running container.
 ///
-/// The exit code is that of the container; ctrl-p,ctrl-q leave one with a terminal, with exit code 1.
+/// Exits with the container's exit code; ctrl-p,ctrl-q detaches from a container with a TTY, with exit code 1.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct AttachArgs {
     /// The container, by name or id
     pub(crate) container: String,
-    /// Send nothing to it
+    /// Do not attach standard input
     #[arg(long)]
     pub(crate) no_stdin: bool,
-    /// Keys that leave it without ending it; ctrl-p,ctrl-q unless given
+    /// Key sequence for detaching; defaults to ctrl-p,ctrl-q
     #[arg(long, value_name = "KEYS")]
     pub(crate) detach_keys: Option<String>,
-    /// Whether signals go to the container, as long as it has no terminal
+    /// Forward signals to the container, unless it has a TTY
     #[arg(long, value_name = "YES", default_value_t = true, action = ArgAction::Set, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     pub(crate) sig_proxy: bool,
 }
@@ -102,18 +102,18 @@ pub(crate) struct StartArgs {
     /// Containers, by name or id
     #[arg(required = true, value_name = "CONTAINER")]
     pub(crate) containers: Vec<String>,
-    /// Attach to it, and end with its exit code
+    /// Attach to the container and exit with its exit code
     #[arg(short, long)]
     pub(crate) attach: bool,
-    /// Attach to its input too
+    /// Also attach standard input
     #[arg(short, long)]
     pub(crate) interactive: bool,
-    /// Keys that leave it without ending it; ctrl-p,ctrl-q unless given
+    /// Key sequence for detaching; defaults to ctrl-p,ctrl-q
     #[arg(long, value_name = "KEYS")]
     pub(crate) detach_keys: Option<String>,
 }
 
-/// Wait until containers do not run, and print their exit codes.
+/// Wait until containers stop, and print their exit codes.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct WaitArgs {
     /// Containers, by name or id
@@ -121,37 +121,37 @@ pub(crate) struct WaitArgs {
     pub(crate) containers: Vec<String>,
 }
 
-/// Print what happens in the engine, one event a line, until it is ended.
+/// Stream engine events, one per line, until interrupted.
 ///
-/// With --output json each line is a document.
+/// With --output json each line is a JSON document.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct EventsArgs {
-    /// What is shown of each, as a template in docker's words, such as '{{.Action}}'
+    /// Format each event with a Go template, such as '{{.Action}}'
     #[arg(long = "format", value_name = "TEMPLATE")]
     pub(crate) template: Option<String>,
-    /// Also what was since this time: Unix seconds, a date, or an age such as 10m
+    /// Include past events since this time: Unix seconds, a date, or an age such as 10m
     #[arg(long, value_name = "TIME")]
     pub(crate) since: Option<String>,
-    /// Only until this time
+    /// Stream events until this time
     #[arg(long, value_name = "TIME")]
     pub(crate) until: Option<String>,
-    /// Only those that match, such as type=container, event=start, container=web
+    /// Filter the events, such as type=container, event=start, container=web
     #[arg(short, long, value_name = "KEY=VALUE")]
     pub(crate) filter: Vec<String>,
 }
 
-/// Print what a container wrote.
+/// Print a container's logs.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct LogsArgs {
     /// The container, by name or id
     pub(crate) container: String,
-    /// Go on until the container ends
+    /// Follow the log until the container exits
     #[arg(short, long)]
     pub(crate) follow: bool,
-    /// The time before each line
+    /// Show timestamps
     #[arg(short, long)]
     pub(crate) timestamps: bool,
-    /// What was to be logged with each line: labels and variables
+    /// Show the labels and environment variables logged with each line
     #[arg(long)]
     pub(crate) details: bool,
     /// The last N lines, or all
@@ -163,10 +163,10 @@ pub(crate) struct LogsArgs {
         allow_hyphen_values = true
     )]
     pub(crate) tail: String,
-    /// From this time on: Unix seconds, a date, or an age such as 10m
+    /// Show logs since this time: Unix seconds, a date, or an age such as 10m
     #[arg(long, value_name = "TIME")]
     pub(crate) since: Option<String>,
-    /// Up to this time
+    /// Show logs until this time
     #[arg(long, value_name = "TIME")]
     pub(crate) until: Option<String>,
 }

@@ -1,8 +1,8 @@
-//! Flags of the commands that pause containers and look into them.
+//! Flags of pause, unpause, top and stats.
 
 use clap::Args;
 
-/// Stop all processes of containers where they are
+/// Pause all processes in containers
 #[derive(Debug, Clone, Args)]
 pub(crate) struct PauseArgs {
     /// Names or ids
@@ -10,7 +10,7 @@ pub(crate) struct PauseArgs {
     pub(crate) containers: Vec<String>,
 }
 
-/// Let the processes of paused containers go on
+/// Resume paused containers
 #[derive(Debug, Clone, Args)]
 pub(crate) struct UnpauseArgs {
     /// Names or ids
@@ -45,18 +45,18 @@ impl TopArgs {
     }
 }
 
-/// Show what containers use: CPU, memory, network, block devices, processes
+/// Show container resource usage: CPU, memory, network, block I/O, processes
 ///
-/// Takes two looks, one second apart. Example: berth stats web
+/// Takes two samples, one second apart. Example: berth stats web
 #[derive(Debug, Clone, Args)]
 pub(crate) struct StatsArgs {
-    /// Names or ids; all that run unless given
+    /// Names or IDs; defaults to all running containers
     #[arg(value_name = "CONTAINER")]
     pub(crate) containers: Vec<String>,
-    /// For docker-compose's scripts: it always prints once
+    /// Accepted for docker compatibility: statistics are always printed once
     #[arg(long)]
     pub(crate) no_stream: bool,
-    /// The output, as one of docker's templates, such as '{{.Name}}'; 'table …' for columns
+    /// Format the output with a Go template, such as '{{.Name}}'; 'table …' for columns
     #[arg(long = "format", value_name = "TEMPLATE")]
     pub(crate) template: Option<String>,
 }

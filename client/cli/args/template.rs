@@ -7,52 +7,53 @@ use clap::Args;
 use super::keys::parse_duration;
 use berth_discovery::follow::Debounce;
 
-/// Write files from templates, anew at each change of the keys and services that they read.
+/// Render files from templates, and re-render them whenever the keys and services they read change.
 ///
-/// A template has Go's syntax, the functions of confd (getv, gets, ls, json, …), and `service "web"` and `services`. The new
-/// file is written beside the old one, checked, and put in its place whole; its mode and owner stay. When something is wrong,
-/// the old file stays. Without TARGET the text is printed, once.
+/// Templates use Go syntax with confd's functions (getv, gets, ls, json, …), plus `service "web"` and
+/// `services`. The new file is written next to the old one, checked, and then replaces it atomically, keeping
+/// its mode and owner. On any error the old file is kept. Without TARGET the result is printed once.
 ///
-/// Resources of confd (conf.d/*.toml), or its folder, are taken in place of a template; what they say goes before the flags.
+/// confd resources (conf.d/*.toml) or a confd directory can be given instead of a template; their settings
+/// override the flags.
 ///
 /// Example: berth template haproxy.tmpl:/etc/haproxy/haproxy.cfg --check 'haproxy -c -f {{.src}}' --reload 'systemctl reload
 /// haproxy'
 #[derive(Debug, Clone, Args)]
 pub(crate) struct TemplateArgs {
-    /// Command that looks at a new file, {{.src}}, before it is put in the place of {{.dest}}
+    /// Command that validates a new file, {{.src}}, before it replaces {{.dest}}
     #[arg(long, value_name = "COMMAND")]
     pub(crate) check: Option<String>,
     /// Command that runs after files have changed; with {{.src}}, for each of them
     #[arg(long, value_name = "COMMAND")]
     pub(crate) reload: Option<String>,
-    /// Write the files and end
+    /// Render the files once and exit
     #[arg(long)]
     pub(crate) once: bool,
-    /// Mode of the files, such as 0640; that of the old file, or 0644, without it
+    /// File mode, such as 0640; defaults to the old file's mode, or 0644
     #[arg(long, value_name = "MODE", value_parser = mode)]
     pub(crate) mode: Option<u32>,
-    /// Owner of the files; that of the old file without it
+    /// File owner; defaults to the old file's owner
     #[arg(long, value_name = "USER[:GROUP]", value_parser = owner)]
     pub(crate) owner: Option<Owner>,
-    /// Quiet time to wait for after a change, and the longest time to wait for it
+    /// Debounce: quiet period to wait for after a change, and the maximum total delay
     #[arg(long, value_name = "MIN[:MAX]", value_parser = parse_wait, default_value = "100ms:2s")]
     pub(crate) wait: Debounce,
-    /// Directory of the store that engines register containers in
+    /// Key prefix under which engines register containers
     #[arg(long, env, value_name = "KEY", default_value = "/services")]
     pub(crate) prefix: String,
-    /// A template and the file that is made of it, or a resource or the folder of confd
+    /// A template and its output file, or a confd resource or directory
     #[arg(required = true, value_name = "FILE[:TARGET]", value_parser = parse_template_pair)]
     pub(crate) templates: Vec<TemplatePair>,
 }
 
-/// A template and what is made of it.
+/// A template and its output file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TemplatePair {
     pub(crate) file: PathBuf,
     pub(crate) target: Option<PathBuf>,
 }
 
-/// Whose a file is to be.
+/// The user and group to set on a rendered file.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Owner {
     pub(crate) user: Option<u32>,
@@ -99,7 +100,7 @@ fn parse_wait(text: &str) -> Result<Debounce, &'static str> {
     let (quiet, max) = text.split_once(':').unwrap_or((text, text));
     let (quiet, max) = (parse_duration(quiet)?, parse_duration(max)?);
     if max < quiet {
-        return Err("the second time is the longer one");
+        return Err("MAX must not be shorter than MIN");
     }
     Ok(Debounce {
         quiet,

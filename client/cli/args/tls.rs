@@ -1,54 +1,54 @@
-//! Flags of TLS: those of a store, with the names of etcd, those of an engine that registers in one, and those of the Engine
-//! API, with the names of docker.
+//! TLS flags: for a store (etcd's names), for an engine's store connection, and for the Engine API (docker's names).
 
 use std::path::PathBuf;
 
 use clap::Args;
 use clap::builder::FalseyValueParser;
 
-/// Versions and suites of TLS, for every port that speaks it.
+/// TLS versions and cipher suites, applied to every TLS listener.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ProtocolFlags {
-    /// Cipher suites to allow, by their IANA names; all safe ones without it. Those of TLS 1.3 stay unless one is named
+    /// Allowed cipher suites, by IANA name; defaults to all safe ones. TLS 1.3 suites are restricted only if
+    /// one is listed
     #[arg(long, env, value_name = "NAME[,..]", default_value = "")]
     pub(crate) cipher_suites: String,
-    /// The least version of TLS: TLS1.2 or TLS1.3
+    /// Minimum TLS version: TLS1.2 or TLS1.3
     #[arg(long, env, value_name = "VERSION", default_value = "TLS1.2")]
     pub(crate) tls_min_version: String,
-    /// The highest version of TLS: TLS1.2 or TLS1.3
+    /// Maximum TLS version: TLS1.2 or TLS1.3
     #[arg(long, env, value_name = "VERSION", default_value = "TLS1.3")]
     pub(crate) tls_max_version: String,
 }
 
-/// TLS of a store.
+/// TLS flags of a store.
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "TLS of a store")]
 pub(crate) struct TlsFlags {
-    /// Certificate for clients, PEM; addresses without a scheme are https then
+    /// Server certificate for client connections, PEM; addresses without a scheme then use https
     #[arg(long, env, value_name = "FILE")]
     pub(crate) cert_file: Option<PathBuf>,
     /// Private key of --cert-file, PEM
     #[arg(long, env, value_name = "FILE")]
     pub(crate) key_file: Option<PathBuf>,
-    /// Authorities of the clients' certificates, PEM; by itself it demands none
+    /// CA bundle for verifying client certificates, PEM; does not require them by itself
     #[arg(long, env, value_name = "FILE")]
     pub(crate) trusted_ca_file: Option<PathBuf>,
-    /// Demand a certificate of --trusted-ca-file from every client
+    /// Require a client certificate signed by --trusted-ca-file
     #[arg(long, env)]
     pub(crate) client_cert_auth: bool,
-    /// The old name of both: --trusted-ca-file with --client-cert-auth
+    /// Legacy shorthand for --trusted-ca-file with --client-cert-auth
     #[arg(long, env, value_name = "FILE")]
     pub(crate) ca_file: Option<PathBuf>,
-    /// Revoked certificates of clients: lists in PEM, or one in DER
+    /// Certificate revocation lists for clients: one or more in PEM, or one in DER
     #[arg(long, env, value_name = "FILE")]
     pub(crate) client_crl_file: Option<PathBuf>,
-    /// Accept only clients whose certificates have one of these common names; all without it
+    /// Accept only client certificates with one of these common names; defaults to any
     #[arg(long, env, value_name = "NAME[,..]", value_delimiter = ',')]
     pub(crate) client_cert_allowed_cn: Vec<String>,
-    /// Accept only client certificates with one of these names or addresses; any without it
+    /// Accept only client certificates with one of these host names or addresses; defaults to any
     #[arg(long, env, value_name = "HOST[,..]", value_delimiter = ',')]
     pub(crate) client_cert_allowed_hostname: Vec<String>,
-    /// Serve clients with a self-signed certificate, which the data directory keeps
+    /// Serve clients with a self-signed certificate, stored in the data directory
     #[arg(long, env)]
     pub(crate) auto_tls: bool,
     /// Certificate for connections from and to the other members, PEM
@@ -57,25 +57,25 @@ pub(crate) struct TlsFlags {
     /// Private key of --peer-cert-file, PEM
     #[arg(long, env, value_name = "FILE")]
     pub(crate) peer_key_file: Option<PathBuf>,
-    /// Authorities of the members' certificates, PEM
+    /// CA bundle for verifying peer certificates, PEM
     #[arg(long, env, value_name = "FILE")]
     pub(crate) peer_trusted_ca_file: Option<PathBuf>,
-    /// Demand a certificate of --peer-trusted-ca-file from every member
+    /// Require a certificate signed by --peer-trusted-ca-file from every peer
     #[arg(long, env)]
     pub(crate) peer_client_cert_auth: bool,
-    /// The old name of both: --peer-trusted-ca-file with --peer-client-cert-auth
+    /// Legacy shorthand for --peer-trusted-ca-file with --peer-client-cert-auth
     #[arg(long, env, value_name = "FILE")]
     pub(crate) peer_ca_file: Option<PathBuf>,
-    /// Revoked certificates of members: lists in PEM, or one in DER
+    /// Certificate revocation lists for peers: one or more in PEM, or one in DER
     #[arg(long, env, value_name = "FILE")]
     pub(crate) peer_crl_file: Option<PathBuf>,
-    /// Accept and call only members whose certificates have one of these common names; all without it
+    /// Accept and dial only peers whose certificates have one of these common names; defaults to any
     #[arg(long, env, value_name = "NAME[,..]", value_delimiter = ',')]
     pub(crate) peer_cert_allowed_cn: Vec<String>,
-    /// Accept only certificates of members with one of these names or addresses; any without it
+    /// Accept only peer certificates with one of these host names or addresses; defaults to any
     #[arg(long, env, value_name = "HOST[,..]", value_delimiter = ',')]
     pub(crate) peer_cert_allowed_hostname: Vec<String>,
-    /// Let members call from addresses that their certificates do not name
+    /// Allow peers to connect from addresses that are not in their certificate's SANs
     #[arg(long, alias = "experimental-peer-skip-client-san-verification", env)]
     pub(crate) peer_skip_client_san_verification: bool,
     /// Encrypt peer traffic with self-signed certificates; members are not authenticated
@@ -85,10 +85,10 @@ pub(crate) struct TlsFlags {
     pub(crate) protocol: ProtocolFlags,
 }
 
-/// TLS of an engine's way to its store.
+/// TLS flags for an engine's connection to its store.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct StoreTlsFlags {
-    /// Authorities of the store's certificates, PEM; those of the system without it
+    /// CA bundle for verifying the store's certificates, PEM; defaults to the system CAs
     #[arg(long, env, value_name = "FILE")]
     pub(crate) store_ca_file: Option<PathBuf>,
     /// Client certificate for the store, PEM
@@ -99,45 +99,45 @@ pub(crate) struct StoreTlsFlags {
     pub(crate) store_key_file: Option<PathBuf>,
 }
 
-/// TLS of a gateway: towards its clients, and towards the members.
+/// TLS flags of a gateway, for both client and upstream connections.
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "TLS of a gateway")]
 pub(crate) struct GatewayTlsFlags {
-    /// Certificate for clients, PEM; addresses without a scheme are https then
+    /// Server certificate for client connections, PEM; addresses without a scheme then use https
     #[arg(long, env, value_name = "FILE")]
     pub(crate) cert_file: Option<PathBuf>,
     /// Private key of --cert-file, PEM
     #[arg(long, env, value_name = "FILE")]
     pub(crate) key_file: Option<PathBuf>,
-    /// Authorities of the clients' certificates, PEM; by itself it demands none
+    /// CA bundle for verifying client certificates, PEM; does not require them by itself
     #[arg(long, env, value_name = "FILE")]
     pub(crate) trusted_ca_file: Option<PathBuf>,
-    /// Demand a certificate of --trusted-ca-file from every client
+    /// Require a client certificate signed by --trusted-ca-file
     #[arg(long, env)]
     pub(crate) client_cert_auth: bool,
-    /// Revoked certificates of clients: lists in PEM, or one in DER
+    /// Certificate revocation lists for clients: one or more in PEM, or one in DER
     #[arg(long, env, value_name = "FILE")]
     pub(crate) client_crl_file: Option<PathBuf>,
-    /// How the members are called that are https
+    /// TLS settings for connecting to https members
     #[command(flatten)]
     pub(crate) store: StoreTlsFlags,
-    /// Certificate for the members' addresses of --initial-cluster, PEM
+    /// Client certificate for the peer URLs in --initial-cluster, PEM
     #[arg(long, env, value_name = "FILE")]
     pub(crate) peer_cert_file: Option<PathBuf>,
     /// Private key of --peer-cert-file, PEM
     #[arg(long, env, value_name = "FILE")]
     pub(crate) peer_key_file: Option<PathBuf>,
-    /// Authorities of the members' certificates there, PEM
+    /// CA bundle for verifying peer certificates, PEM
     #[arg(long, env, value_name = "FILE")]
     pub(crate) peer_trusted_ca_file: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) protocol: ProtocolFlags,
 }
 
-/// TLS of the Engine API over TCP, at either end; names and files are docker's.
+/// TLS flags for the Engine API over TCP, for both client and server; flag and file names match docker's.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ApiTls {
-    /// TLS with the engine, at both ends; an engine that listens on TCP demands certificates from its clients then
+    /// Use mutual TLS with the engine; an engine that listens on TCP then requires client certificates
     #[arg(
         long,
         global = true,
@@ -146,7 +146,7 @@ pub(crate) struct ApiTls {
         help_heading = "Connections"
     )]
     pub(crate) tlsverify: bool,
-    /// Directory with ca.pem, cert.pem and key.pem, where a file is not named by itself
+    /// Directory with ca.pem, cert.pem and key.pem, used for files that are not given individually
     #[arg(
         long,
         global = true,
@@ -155,7 +155,7 @@ pub(crate) struct ApiTls {
         help_heading = "Connections"
     )]
     pub(crate) tlscertpath: Option<PathBuf>,
-    /// Authorities of the other end's certificates, PEM
+    /// CA bundle for verifying the remote side, PEM
     #[arg(
         long,
         global = true,
@@ -164,7 +164,7 @@ pub(crate) struct ApiTls {
         help_heading = "Connections"
     )]
     pub(crate) tlscacert: Option<PathBuf>,
-    /// Certificate that is shown, PEM
+    /// Certificate to present, PEM
     #[arg(
         long,
         global = true,

@@ -9,7 +9,8 @@ use clap::Args;
 /// Limits and compaction.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct V3Flags {
-    /// Bytes of v3's keys, history and leases above which puts are refused; 0: 2 GiB, at most a quarter of the memory; -1: no limit
+    /// Quota in bytes for v3 keys, history and leases, above which puts are rejected; 0: 2 GiB, capped at a
+    /// quarter of the memory; -1: no limit
     #[arg(
         long,
         env,
@@ -20,19 +21,20 @@ pub(crate) struct V3Flags {
         help_heading = "Store"
     )]
     quota_backend_bytes: i64,
-    /// What --auto-compaction-retention counts: time, or revisions
+    /// Unit of --auto-compaction-retention: time or revisions
     #[arg(long, env, value_name = "MODE", default_value = "periodic", value_parser = ["periodic", "revision"], help_heading = "Store")]
     auto_compaction_mode: String,
-    /// History that v3 keeps: a time such as 30m, a number of hours or revisions, or 0 for all. Without it: an hour, less when room is short
+    /// v3 history to retain: a duration such as 30m, a number of hours or revisions, or 0 for all. Defaults
+    /// to one hour, less when space is low
     #[arg(long, env, value_name = "AMOUNT", help_heading = "Store")]
     auto_compaction_retention: Option<String>,
-    /// Operations in a transaction of v3
+    /// Maximum number of operations in a v3 transaction
     #[arg(long, env, value_name = "N", default_value_t = 128, value_parser = number::<usize>, help_heading = "Store")]
     max_txn_ops: usize,
-    /// Bytes of a write of v3; a member takes no more than 2 MiB whatever this says
+    /// Maximum size of a v3 write in bytes; capped at 2 MiB
     #[arg(long, env, value_name = "N", default_value_t = 3 << 19, value_parser = number::<usize>, help_heading = "Store")]
     max_request_bytes: usize,
-    /// How often a quiet watch of v3 is told the revision, if it asked for that
+    /// Interval of progress notifications for idle v3 watches that request them
     #[arg(
         long,
         alias = "experimental-watch-progress-notify-interval",
@@ -45,17 +47,17 @@ pub(crate) struct V3Flags {
     watch_progress_notify_interval: Duration,
 }
 
-/// etcd tells no watch its progress more often.
+/// etcd's minimum interval between watch progress notifications.
 const MIN_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 impl V3Flags {
-    /// The limits; 0 stands for the usual one, as in etcd's own files of settings.
+    /// The configured limits; 0 means the default, as in etcd's config files.
     pub(crate) fn limits(&self, memory: u64) -> V3Limits {
         let defaults = V3Limits::for_memory(memory);
         if self.max_request_bytes > V3Limits::MAX_REQUEST_BYTES {
             tracing::warn!(
                 most = V3Limits::MAX_REQUEST_BYTES,
-                "--max-request-bytes is above what a member can take; larger writes are refused"
+                "--max-request-bytes exceeds the supported maximum; larger writes are rejected"
             );
         }
         V3Limits {
@@ -79,7 +81,7 @@ impl V3Flags {
         }
     }
 
-    /// How much history is kept, or what is wrong with the flags for that.
+    /// The auto-compaction policy, or an error message if its flags are invalid.
     pub(crate) fn auto_compaction(&self) -> Result<AutoCompaction, String> {
         let Some(text) = self
             .auto_compaction_retention
@@ -97,14 +99,15 @@ impl V3Flags {
         };
         match retention {
             Duration::ZERO => Ok(AutoCompaction::Never),
-            // etcd takes the nanoseconds for a number of revisions then, which in effect keeps all.
+            // In revision mode etcd treats the duration's nanoseconds as a revision count, which in effect
+            // keeps all history.
             _ if counts_revisions => Ok(AutoCompaction::Never),
             retention => Ok(AutoCompaction::Periodic(retention)),
         }
     }
 }
 
-/// A decimal number, or a hexadecimal one with `0x` in front, which etcd takes too.
+/// Parses a decimal or `0x`-prefixed hexadecimal number, as etcd does.
 fn number<T: TryFrom<i128>>(text: &str) -> Result<T, &'static str> {
     let (digits, radix) = text.strip_prefix("0x").map_or((text, 10), |digits| (digits, 16));
     let number = i128::from_str_radix(digits, radix).map_err(|_| "it must be a whole number")?;

@@ -1,7 +1,7 @@
-//! The guard: starts a command, and ends it with everything that it has started when [`TerminationState`] says so.
+//! The guard process: starts a command, and terminates it and its descendants as [`TerminationState`] directs.
 //!
-//! It has a session of its own, so that no terminal and no signal to a process group reaches it, and a name without "berth", so that
-//! neither does `pkill berth`.
+//! The guard runs in its own session, out of reach of terminal and process-group signals. Its name does not
+//! contain "berth", so `pkill berth` misses it too.
 
 use std::collections::BTreeSet;
 use std::io::{self, IoSliceMut};
@@ -24,29 +24,29 @@ use crate::boot_time::BootTime;
 use crate::lease::Lease;
 use crate::terminal::report;
 
-/// The hidden command.
+/// The hidden subcommand that runs the guard.
 pub(crate) const GUARD_SUBCOMMAND: &str = "__guard";
 
-/// Between two looks for what still runs while everything has to end: it may start new processes meanwhile.
+/// Poll interval for surviving processes during termination, since they may keep forking.
 const POLL_INTERVAL: Timespec = Timespec {
     tv_sec: 0,
     tv_nsec: 50_000_000,
 };
 
 struct Guard {
-    /// The process that the command runs for; none after its end.
+    /// Socket to the lock-holding parent process; `None` once it has exited.
     holder: Option<OwnedFd>,
-    /// Says when a child has ended.
+    /// Becomes readable on SIGCHLD.
     sigchld: SignalFd,
     command: i32,
     state: TerminationState,
-    /// Who got SIGTERM, which is sent once.
+    /// PIDs that were sent SIGTERM; each gets it only once.
     sigterm_sent: BTreeSet<i32>,
-    /// Somebody could not be ended, which is told once.
+    /// Whether an EPERM from `kill` has been reported; it is reported only once.
     eperm_reported: bool,
 }
 
-/// Runs as a guard. The command stands in the arguments; standard input is the socket of the process that it runs for.
+/// Entry point of the guard. The arguments are the command; stdin is the socket to the parent process.
 pub(crate) fn run() -> ! {
     let guarded = io::stdin().as_fd().try_clone_to_owned().and_then(|holder| {
         let outcome = match guard(&holder) {
@@ -54,14 +54,14 @@ pub(crate) fn run() -> ! {
             Err(error) => GuardReport::NotStarted(error.raw_os_error().unwrap_or(Errno::EIO as i32)),
         };
         let outcome = serde_json::to_vec(&outcome)?;
-        // Without a holder nobody wants to know.
+        // Ignore errors: if the parent is gone, the result is not needed.
         let _ = send(&holder, &outcome, SendFlags::NOSIGNAL);
         Ok(())
     });
     exit(i32::from(guarded.is_err()))
 }
 
-/// Starts the command and stays with it to its end.
+/// Starts the command and supervises it until it exits.
 fn guard(holder: &OwnedFd) -> io::Result<GuardReport> {
     let (input, lease) = receive_stdin_and_lease(holder)?;
     SigSet::all().thread_block()?;
@@ -91,13 +91,14 @@ fn guard(holder: &OwnedFd) -> io::Result<GuardReport> {
     };
     guard.command = command.spawn()?.as_raw();
     drop(input);
-    // Ctrl-Z stops no group of processes whose parents are all in it or in other sessions, as nobody would wake it. So the parent of
-    // the command has to be in another one; only the leader of a group could not go there, which this process is not.
+    // Move to a new session so that the guard, as the command's parent, does not keep the command's process
+    // group from becoming orphaned; Ctrl-Z does not stop an orphaned group, which no shell would resume.
+    // `setsid` fails only for a group leader, which this process is not.
     let _ = nix::unistd::setsid();
     Ok(GuardReport::Ended(guard.supervise()))
 }
 
-/// The first message: the command's standard input, and what is held for it.
+/// Receives the first message: the command's stdin and its lease.
 fn receive_stdin_and_lease(holder: &OwnedFd) -> io::Result<(OwnedFd, Option<Lease>)> {
     let mut message = [0; MAX_MESSAGE_BYTES];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
@@ -136,16 +137,16 @@ impl Guard {
         }
     }
 
-    /// Returns when there is something new, or after a time.
+    /// Blocks until a message, SIGCHLD or the timer arrives, or the timeout elapses.
     fn wait(&self, timer: Option<&OwnedFd>, timeout: Option<&Timespec>) {
         let all = [self.holder.as_ref(), timer].into_iter().flatten();
         let all = all.map(AsFd::as_fd).chain([self.sigchld.as_fd()]);
         let mut all: Vec<PollFd<'_>> = all
             .map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN))
             .collect();
-        // Its only failures are a signal and a lack of memory: then it is tried again.
+        // `poll` fails only with EINTR or ENOMEM; the caller's loop retries.
         let _ = poll(&mut all, timeout);
-        // How many children have ended is found out by asking for them.
+        // Just drain the signalfd; `reap` finds out which children have exited.
         while let Ok(Some(_)) = self.sigchld.read_signal() {}
     }
 
@@ -159,11 +160,11 @@ impl Guard {
                 Ok(_) | Err(_) => {
                     self.holder = None;
                     self.state.on_holder_exit(BootTime::now());
-                    report("the command is ended: the process that holds what it needs is gone");
+                    report("terminating the command: the process holding its lock or registration is gone");
                     return;
                 }
             };
-            // Both are the same program.
+            // Both sides are the same binary, so messages always parse.
             match request {
                 Ok(GuardMessage::Hold(lease)) => self.state.set_lease(lease),
                 Ok(GuardMessage::Lose) => self.state.on_lease_lost(BootTime::now()),
@@ -179,11 +180,11 @@ impl Guard {
         };
         self.state.signal(signal);
         if !is_sent && let Err(error) = kill(Pid::from_raw(self.command), signal) {
-            report(&format!("{signal} was not passed on: {error}"));
+            report(&format!("{signal} could not be forwarded: {error}"));
         }
     }
 
-    /// Takes the ends of all that has ended; true when nothing is left.
+    /// Reaps all exited children; returns true if no children remain.
     fn reap(&mut self) -> bool {
         loop {
             match wait(WaitOptions::NOHANG) {
@@ -201,9 +202,9 @@ impl Guard {
         }
     }
 
-    /// Sends a signal to everything that runs.
+    /// Sends a signal to all descendants.
     fn signal_all(&mut self, signal: Signal) {
-        // Without `/proc` the rest is not to be found.
+        // Without `/proc`, only the command itself can be found.
         let all = process_tree::descendants(std::process::id()).unwrap_or_else(|_| vec![self.command]);
         for process in all {
             if signal != Signal::SIGKILL && !self.sigterm_sent.insert(process) {
@@ -212,10 +213,10 @@ impl Guard {
             match kill(Pid::from_raw(process), signal) {
                 Err(Errno::EPERM) if !std::mem::replace(&mut self.eperm_reported, true) => {
                     report(&format!(
-                        "process {process} cannot be ended: it belongs to another user"
+                        "process {process} cannot be killed: it belongs to another user"
                     ));
                 }
-                // One that is stopped takes no other signal before it goes on. Any may have ended just now.
+                // A stopped process needs SIGCONT to handle the signal. Errors are ignored: it may have just exited.
                 Ok(()) | Err(_) => drop(kill(Pid::from_raw(process), Signal::SIGCONT)),
             }
         }

@@ -1,15 +1,15 @@
-//! The processes that stand below another one.
+//! Finds the descendants of a process.
 
 use std::collections::BTreeMap;
 use std::{fs, io};
 
-/// The numbers of all processes below `root`: its children, theirs and so on.
+/// Returns the PIDs of all descendants of `root`.
 ///
 /// # Errors
-/// Where `/proc` is not there, or is that of another pid namespace.
+/// Fails if `/proc` is not mounted or belongs to another PID namespace.
 pub(super) fn descendants(root: u32) -> io::Result<Vec<i32>> {
     if fs::read_link("/proc/self")?.to_str() != Some(std::process::id().to_string().as_str()) {
-        return Err(io::Error::other("/proc shows other processes than this one's"));
+        return Err(io::Error::other("/proc belongs to another PID namespace"));
     }
     let mut children: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
     for entry in fs::read_dir("/proc")? {
@@ -17,7 +17,7 @@ pub(super) fn descendants(root: u32) -> io::Result<Vec<i32>> {
         let Some(process) = name.to_str().and_then(|name| name.parse().ok()) else {
             continue;
         };
-        // One that has ended meanwhile says nothing any more.
+        // The read fails if the process has exited in the meantime.
         let stat = fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
         if let Some(parent) = parse_ppid(&stat) {
             children.entry(parent).or_default().push(process);
@@ -33,7 +33,7 @@ pub(super) fn descendants(root: u32) -> io::Result<Vec<i32>> {
     Ok(found)
 }
 
-/// `1234 (its name) S PARENT …`; the name may have anything in it.
+/// Parses the parent PID from `1234 (comm) S PPID …`; `comm` may contain any character.
 fn parse_ppid(stat: &str) -> Option<i32> {
     let (_, rest) = stat.rsplit_once(')')?;
     rest.split_whitespace().nth(1)?.parse().ok()
@@ -67,14 +67,14 @@ mod tests {
             }
             assert!(Instant::now() < deadline, "{found:?}");
         };
-        child.kill().expect("its end");
-        child.wait().expect("its end");
+        child.kill().expect("terminate the process");
+        child.wait().expect("terminate the process");
         for process in found {
             nix::sys::signal::kill(
                 nix::unistd::Pid::from_raw(process),
                 nix::sys::signal::Signal::SIGKILL,
             )
-            .expect("its end");
+            .expect("terminate the process");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Decides when a command has to end, and with it all that it has started.
+//! Decides when a command and its descendants must be terminated.
 
 use std::time::Duration;
 
@@ -8,67 +8,68 @@ use super::CommandExit;
 use crate::boot_time::BootTime;
 use crate::lease::Lease;
 
-/// From SIGTERM to SIGKILL, unless what is held for the command ends before.
+/// Grace period between SIGTERM and SIGKILL, unless the lease expires first.
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
-/// The same where somebody else may hold it already.
+/// Grace period before SIGKILL when another client may already hold the lock.
 const LOST_LEASE_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
-/// What is known of a command, and what follows from it.
+/// State machine that decides when to signal a guarded command.
 #[derive(Debug, Default)]
 pub(super) struct TerminationState {
     lease: Option<Lease>,
-    /// It got a signal that is to end it.
+    /// The command received a terminating signal.
     is_signalled: bool,
-    /// How it ended.
+    /// The command's exit code, once it has exited.
     code: Option<u8>,
-    /// The guard has ended it.
+    /// The guard initiated the termination.
     is_aborted: bool,
-    /// Everything has to be gone at this moment.
+    /// Deadline by which all processes must be gone.
     deadline: Option<BootTime>,
 }
 
-/// What is to be done now.
+/// The guard's next action.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum GuardAction {
-    /// Nothing until this moment.
+    /// Wait until this time, or indefinitely.
     Wait(Option<BootTime>),
-    /// Everything that runs has to get this signal.
+    /// Send this signal to all remaining processes.
     SignalAll(Signal),
     Done(CommandExit),
 }
 
 impl TerminationState {
-    /// What the command needs is held from here on by this lease.
+    /// Records the lease that the command now runs under.
     pub(super) fn set_lease(&mut self, lease: Lease) {
         self.lease = Some(lease);
     }
 
-    /// Whatever was held for the command is lost, and may be somebody else's.
+    /// Records that the lock is lost and may already have a new holder.
     pub(super) fn on_lease_lost(&mut self, now: BootTime) {
         self.abort(now + LOST_LEASE_GRACE_PERIOD);
     }
 
-    /// The process that the command was started for has ended.
+    /// Records that the lock-holding parent process has exited.
     pub(super) fn on_holder_exit(&mut self, now: BootTime) {
         self.abort(now + GRACE_PERIOD);
     }
 
-    /// The command gets a signal.
+    /// Records a signal sent to the command.
     pub(super) fn signal(&mut self, signal: Signal) {
         self.is_signalled |= matches!(signal, Signal::SIGINT | Signal::SIGTERM | Signal::SIGQUIT);
     }
 
-    /// The command itself has ended.
+    /// Records the exit of the command's main process.
     pub(super) fn on_exit(&mut self, code: u8, by_signal: bool) {
         self.code = Some(code);
         self.is_signalled |= by_signal;
     }
 
-    /// What comes next; `is_alone` where nothing is left that the command has started.
+    /// Returns the next action; `all_exited` is true if the command has no descendants left.
     pub(super) fn next(&mut self, now: BootTime, all_exited: bool) -> GuardAction {
         if let Some(code) = self.code {
-            // What a command leaves behind when it ends by itself is meant to stay, a server that it has started for example.
+            // After a normal exit, background processes that the command started (a server, for example) are
+            // left running.
             if all_exited || !(self.is_signalled || self.is_aborted) {
                 return GuardAction::Done(CommandExit {
                     code,
@@ -115,7 +116,7 @@ mod tests {
         start + Duration::from_millis(100 * tenths)
     }
 
-    /// A command that needs a lease of ten seconds.
+    /// State of a command running under a ten-second lease.
     fn with_lease(start: BootTime) -> TerminationState {
         let mut state = TerminationState::default();
         state.set_lease(Lease::new(10, start));
@@ -134,7 +135,7 @@ mod tests {
         assert_eq!(state.next(at(119), false), TERM);
         assert_eq!(state.next(at(120), false), KILL);
         state.on_exit(137, true);
-        assert_eq!(state.next(at(121), false), KILL, "something is left");
+        assert_eq!(state.next(at(121), false), KILL, "descendants remain");
         assert_eq!(state.next(at(122), true), done(137, true));
     }
 
@@ -146,7 +147,7 @@ mod tests {
         state.on_lease_lost(at(10));
         assert_eq!(state.next(at(10), false), TERM);
         assert_eq!(state.next(at(20), false), KILL);
-        // The lock stays for its time after its holder has ended.
+        // After the holder exits, the lock stays held until its TTL expires.
         let mut state = with_lease(start);
         state.on_holder_exit(at(10));
         assert_eq!(state.next(at(89), false), TERM);
@@ -177,11 +178,7 @@ mod tests {
         }
         let mut state = with_lease(start);
         state.on_exit(137, true);
-        assert_eq!(
-            state.next(start, false),
-            TERM,
-            "somebody has killed the shell only"
-        );
+        assert_eq!(state.next(start, false), TERM, "only the shell was killed");
         state.set_lease(Lease::new(10, after_tenths(start, 30)));
         assert_eq!(state.next(after_tenths(start, 99), false), TERM);
         assert_eq!(state.next(after_tenths(start, 100), false), KILL);

@@ -1,4 +1,4 @@
-//! `down`.
+//! `berth compose down`.
 
 use berth_compose::{DownOptions, ImageRemoval, Plan};
 
@@ -8,7 +8,7 @@ use crate::args::DownArgs;
 use crate::exit::Outcome;
 
 pub(super) async fn down(context: &ProjectContext, args: &DownArgs) -> Outcome {
-    // Images are looked up only for a project that is given.
+    // Pass the project only for `--rmi`, since that triggers image lookups.
     let project = context.project.as_ref().filter(|_| args.rmi.is_some());
     let resources = super::fetch_resources(&context.client, &context.name, project).await?;
     context.check_services(&args.services, &resources)?;
@@ -26,7 +26,8 @@ pub(super) async fn down(context: &ProjectContext, args: &DownArgs) -> Outcome {
         .grace(args.timeout)
         .execute(plan)
         .await?;
-    // A cluster lists no volumes of a silent host, but names that host when it is asked for one.
+    // A cluster omits an unreachable host's volumes from listings, but inspecting one returns an error that
+    // names the host.
     let declared = context
         .project
         .iter()

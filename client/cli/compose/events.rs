@@ -1,4 +1,4 @@
-//! `events`.
+//! `berth compose events`.
 
 use berth_compose::names;
 use berth_wire::docker::EventMessage;

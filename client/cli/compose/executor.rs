@@ -1,4 +1,4 @@
-//! Carries plans out: what does not wait for anything goes side by side.
+//! Executes Compose plans, running independent steps concurrently.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -12,13 +12,14 @@ use crate::exit::{FAILED, Failure};
 use crate::progress::Progress;
 use crate::terminal::report;
 
-/// Calls at once; more wait. Those that only wait for a container are not counted, as others may have to start for it.
+/// Maximum concurrent engine calls. Steps that only wait for a container are not counted, since it may depend
+/// on other steps running.
 const MAX_CONCURRENT_CALLS: usize = 16;
 
-/// How often a container is looked at that is not healthy yet.
+/// Poll interval while waiting for a container to become healthy.
 const HEALTH_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Carries out plans on one engine.
+/// Executes plans against one engine.
 #[derive(Clone)]
 pub(super) struct PlanExecutor {
     client: EngineClient,
@@ -26,15 +27,15 @@ pub(super) struct PlanExecutor {
     signal: Option<String>,
 }
 
-/// The end of a step: its place, and what became of it.
+/// A finished step's index and result.
 type StepResult = (usize, Result<(), Failure>);
 
-/// How far a plan is.
+/// Dependency tracking for a plan in progress.
 struct StepGraph {
     steps: Vec<Step>,
-    /// How many steps must end before each.
+    /// Number of unfinished dependencies of each step.
     pending_deps: Vec<usize>,
-    /// The steps behind each.
+    /// The steps that depend on each step.
     dependents: Vec<Vec<usize>>,
     ready: VecDeque<usize>,
 }
@@ -89,12 +90,12 @@ impl PlanExecutor {
         }
     }
 
-    /// Seconds from a stop signal to the kill.
+    /// Sets the seconds between the stop signal and SIGKILL.
     pub(super) fn grace(self, grace: Option<i64>) -> Self {
         Self { grace, ..self }
     }
 
-    /// The signal of a kill.
+    /// Sets the signal sent by kill steps.
     pub(super) fn signal(self, signal: Option<&str>) -> Self {
         Self {
             signal: signal.map(ToOwned::to_owned),
@@ -102,7 +103,7 @@ impl PlanExecutor {
         }
     }
 
-    /// Does all that the plan says. After a failure nothing more begins, and what has begun ends.
+    /// Executes the plan. After a failure no new steps start, but running steps finish.
     pub(super) async fn execute(&self, plan: Plan) -> Result<(), Failure> {
         for note in &plan.warnings {
             report(&format!("warning: {note}"));
@@ -186,7 +187,7 @@ impl PlanExecutor {
                     .code()
                     .await?;
                 if code != 0 {
-                    return Err(failed(format!("it ended with exit code {code}")));
+                    return Err(failed(format!("exited with code {code}")));
                 }
             }
             Call::RemoveNetwork(network) => ignore_not_found(client.remove_network(&network).await)?,
@@ -196,9 +197,10 @@ impl PlanExecutor {
         Ok(())
     }
 
-    /// Puts a file into a container, below its root.
+    /// Copies a file into a container, relative to its root directory.
     pub(super) async fn upload(&self, container: &str, file: &Upload) -> Result<(), Failure> {
-        let number = |id: u64| u32::try_from(id).map_err(|_| failed(format!("{id} is no user or group")));
+        let number =
+            |id: u64| u32::try_from(id).map_err(|_| failed(format!("{id} is not a valid user or group id")));
         let mut archive = Vec::new();
         let name = file.path.trim_start_matches('/');
         let owner = (number(file.uid)?, number(file.gid)?);
@@ -208,7 +210,7 @@ impl PlanExecutor {
         Ok(self.client.put_archive(container, "/", false, archive).await?)
     }
 
-    /// Waits for the health check; with `needed` there must be one.
+    /// Waits until the container is healthy; with `require_check`, a missing health check is an error.
     async fn await_healthy(&self, container: &str, require_check: bool) -> Result<(), Failure> {
         loop {
             let state = self.client.inspect(container).await?.state;
@@ -218,7 +220,7 @@ impl PlanExecutor {
                     if state.exit_code == 0 && !require_check {
                         return Ok(());
                     }
-                    return Err(failed(format!("it ended with exit code {}", state.exit_code)));
+                    return Err(failed(format!("exited with code {}", state.exit_code)));
                 }
                 None if require_check => {
                     return Err(failed(
@@ -245,7 +247,7 @@ fn failed(text: String) -> Failure {
     Failure::new(FAILED, anyhow::Error::msg(text))
 }
 
-/// What is gone already is as good as removed.
+/// Treats a 404 as success: the object is already gone.
 fn ignore_not_found(result: Result<(), SdkError>) -> Result<(), SdkError> {
     match result {
         Err(error) if error.engine_status() == Some(404) => Ok(()),

@@ -1,4 +1,4 @@
-//! The files and variables of this process, for compose files.
+//! File system and environment access for loading compose files.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -7,7 +7,7 @@ use std::path::Path;
 use berth_compose::{LoadEnvironment, MAX_FILE_BYTES};
 use berth_wire::typed::unmarked;
 
-/// What is here.
+/// The local file system and this process's environment.
 pub(super) struct LocalEnvironment;
 
 impl LoadEnvironment for LocalEnvironment {
@@ -28,6 +28,6 @@ impl LoadEnvironment for LocalEnvironment {
                 "it is longer than {MAX_FILE_BYTES} bytes"
             )));
         }
-        String::from_utf8(unmarked(bytes)).map_err(|_| io::Error::other("it is not text in UTF-8"))
+        String::from_utf8(unmarked(bytes)).map_err(|_| io::Error::other("it is not valid UTF-8"))
     }
 }

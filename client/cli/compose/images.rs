@@ -1,4 +1,4 @@
-//! Images of services: fetched side by side, built one after the other.
+//! Service images: pulled concurrently, built sequentially.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -23,13 +23,13 @@ use crate::exit::{FAILED, Failure, Outcome};
 use crate::progress::Progress;
 use crate::terminal::{note, report};
 
-/// Images that are fetched at once; the engine has its own limit for their layers.
+/// Maximum concurrent image pulls; the engine limits layer downloads separately.
 const MAX_CONCURRENT_PULLS: usize = 8;
 
-/// Messages that wait to be shown; whoever fetches waits for them then.
+/// Capacity of the progress message queue; pulls block when it is full.
 const PROGRESS_QUEUE_CAPACITY: usize = 64;
 
-/// `build`.
+/// `berth compose build`.
 pub(super) async fn build(client: &EngineClient, project: &Project, args: &ComposeBuildArgs) -> Outcome {
     let selected = project.with_dependencies(&args.services, true)?;
     let selected = selected.iter().filter_map(|name| project.services.get(name));
@@ -39,7 +39,7 @@ pub(super) async fn build(client: &EngineClient, project: &Project, args: &Compo
     Ok(0)
 }
 
-/// Services that are built, each behind those whose images it takes from.
+/// Orders the services to build so that each comes after those whose images it uses.
 fn build_order<'a>(project: &'a Project, services: impl Iterator<Item = &'a Service>) -> Vec<&'a Service> {
     let sources = |service: &Service| -> Vec<&'a Service> {
         let contexts = service.build.iter().flat_map(|build| build.contexts.values());
@@ -63,7 +63,7 @@ fn build_order<'a>(project: &'a Project, services: impl Iterator<Item = &'a Serv
             let mut sources = sources(service).into_iter();
             sources.any(|other| remaining.iter().any(|known| known.name == other.name))
         };
-        // In a circle the first one fails, where an image is missing.
+        // On a dependency cycle take the first service; its build fails if an image is missing.
         let next = remaining.iter().position(|service| !waits(service)).unwrap_or(0);
         ordered.push(remaining.remove(next));
     }
@@ -109,7 +109,7 @@ async fn build_one(
     })
 }
 
-/// A secret whose text is known already.
+/// The ID and value of a secret that is not read from a file.
 fn inline_secret(secret: &BuildSecret) -> Option<(String, String)> {
     match &secret.text {
         BuildSecretSource::Here(text) => Some((secret.id.clone(), text.clone())),
@@ -117,7 +117,7 @@ fn inline_secret(secret: &BuildSecret) -> Option<(String, String)> {
     }
 }
 
-/// The words of `berth build` that mean the same.
+/// The equivalent `berth build` arguments for a service.
 fn build_args(service: &Service, build: &Build) -> BuildArgs {
     let pair = |(name, value): (&String, &String)| format!("{name}={value}");
     let secrets = build.secrets.iter().filter_map(|secret| match &secret.text {
@@ -151,11 +151,11 @@ fn build_args(service: &Service, build: &Build) -> BuildArgs {
     }
 }
 
-/// `pull`.
+/// `berth compose pull`.
 pub(super) async fn pull(client: &EngineClient, project: &Project, args: &ComposePullArgs) -> Outcome {
     let selected = project.with_dependencies(&args.services, !args.include_deps)?;
     let services = selected.iter().filter_map(|name| project.services.get(name));
-    // What is built here is in no registry.
+    // Locally built images are not in a registry.
     let services = services.filter(|service| service.build.is_none());
     match pull_all(client, services.collect(), args.quiet).await {
         Err(failure) if args.ignore_pull_failures => {
@@ -171,7 +171,8 @@ pub(super) async fn pull(client: &EngineClient, project: &Project, args: &Compos
     }
 }
 
-/// Has the images that containers need; `present` are the ids of those that are here. True if one is new.
+/// Pulls or builds the services' images; `present` holds the IDs of local ones. Returns true if any was
+/// pulled or built.
 pub(super) async fn prepare(
     client: &EngineClient,
     project: &Project,
@@ -212,7 +213,7 @@ pub(super) async fn prepare(
     Ok(any)
 }
 
-/// Whether an image that is not built here is fetched.
+/// Whether the pull policy requires pulling a service's image.
 async fn should_pull(
     client: &EngineClient,
     service: &Service,
@@ -233,14 +234,14 @@ async fn should_pull(
     })
 }
 
-/// `push`: what is built and has a name in the file.
+/// `berth compose push`: pushes built images that are named in the compose file.
 pub(super) async fn push(global: &GlobalFlags, project: &Project, args: &ComposePushArgs) -> Outcome {
     let selected = project.with_dependencies(&args.services, !args.include_deps)?;
     for service in selected.iter().filter_map(|name| project.services.get(name)) {
         let Some(build) = &service.build else { continue };
         if !project.has_explicit_image_name(service) {
             report(&format!(
-                "warning: {}: its image has no name in the file, and is not sent",
+                "warning: {}: its image has no name in the file, and is not pushed",
                 service.name
             ));
             continue;
@@ -298,7 +299,7 @@ async fn pull_all(client: &EngineClient, services: Vec<&Service>, quiet: bool) -
     failure.map_or(Ok(()), Err)
 }
 
-/// Fetches an image; its messages go to who shows them, with its name.
+/// Pulls an image and sends its progress messages, tagged with the image name, to the display task.
 async fn pull_one(
     client: EngineClient,
     image: String,
@@ -324,7 +325,7 @@ async fn pull_one(
             Some(id) => format!("{image} {id}"),
             None => image.clone(),
         });
-        // Nobody shows anything after a failure.
+        // The receiver is gone after a failure.
         drop(progress_tx.send(message).await);
     }
     Ok(())

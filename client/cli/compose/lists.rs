@@ -1,4 +1,4 @@
-//! What is there: `ps`, `port`, `top`, `ls`, and `config` for what the files say.
+//! The read-only Compose commands: `ps`, `images`, `port`, `top`, `ls` and `config`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,7 @@ use crate::exit::{Failure, Outcome};
 use crate::format::{Format, Row};
 use crate::terminal::{print, print_line};
 
-/// Columns of `ps`: what a template calls them, and their titles.
+/// Columns of `ps`: template field name and header.
 const PS_COLUMNS: [(&str, &str); 7] = [
     ("Names", "NAME"),
     ("Image", "IMAGE"),
@@ -29,7 +29,7 @@ const PS_COLUMNS: [(&str, &str); 7] = [
     ("Ports", "PORTS"),
 ];
 
-/// `config`.
+/// `berth compose config`.
 pub(super) fn config(global: &GlobalFlags, project: &Project, args: &ConfigArgs) -> Outcome {
     let mut lines: Vec<String> = Vec::new();
     if args.services {
@@ -65,7 +65,7 @@ pub(super) fn config(global: &GlobalFlags, project: &Project, args: &ConfigArgs)
     Ok(0)
 }
 
-/// The states that are asked for; none where all are meant.
+/// The container states to filter by; empty if there is no filter.
 fn states(args: &ComposePsArgs) -> Result<Vec<String>, Failure> {
     let mut states = args.status.clone();
     if let Some(filter) = &args.filter {
@@ -77,7 +77,7 @@ fn states(args: &ComposePsArgs) -> Result<Vec<String>, Failure> {
     Ok(states)
 }
 
-/// `ps`.
+/// `berth compose ps`.
 pub(super) async fn ps(global: &GlobalFlags, context: &ProjectContext, args: &ComposePsArgs) -> Outcome {
     let resources = context.resources().await?;
     context.check_services(&args.services, &resources)?;
@@ -145,7 +145,7 @@ pub(super) async fn ps(global: &GlobalFlags, context: &ProjectContext, args: &Co
     Ok(0)
 }
 
-/// `(healthy)` and `Exited (1)` in the words about a container.
+/// Extracts health and exit code from a status string, as in `(healthy)` or `Exited (1)`.
 fn health_and_code(status: &str) -> (&str, i64) {
     let inside = status.split_once('(').and_then(|(_, rest)| rest.split_once(')'));
     let inside = inside.map_or("", |(inside, _)| inside);
@@ -157,7 +157,7 @@ fn health_and_code(status: &str) -> (&str, i64) {
     )
 }
 
-/// A container as docker-compose writes it in JSON, for programs that read it.
+/// A container in docker-compose's JSON format.
 fn container_json(row: &ContainerSummary, columns: Row) -> serde_json::Value {
     let mut fields: serde_json::Map<String, serde_json::Value> = columns
         .into_iter()
@@ -176,7 +176,7 @@ fn container_json(row: &ContainerSummary, columns: Row) -> serde_json::Value {
     fields.into()
 }
 
-/// `images`.
+/// `berth compose images`.
 pub(super) async fn images(
     global: &GlobalFlags,
     context: &ProjectContext,
@@ -229,7 +229,7 @@ pub(super) async fn images(
     Ok(0)
 }
 
-/// `top`.
+/// `berth compose top`.
 pub(super) async fn top(context: &ProjectContext, services: &[String]) -> Outcome {
     let resources = context.resources().await?;
     context.check_services(services, &resources)?;
@@ -258,7 +258,7 @@ pub(super) async fn top(context: &ProjectContext, services: &[String]) -> Outcom
     Ok(0)
 }
 
-/// `port`.
+/// `berth compose port`.
 pub(super) async fn port(context: &ProjectContext, args: &ComposePortArgs) -> Outcome {
     let found = context.resources().await?;
     context.check_services(std::slice::from_ref(&args.service), &found)?;
@@ -284,7 +284,7 @@ pub(super) async fn port(context: &ProjectContext, args: &ComposePortArgs) -> Ou
     Ok(0)
 }
 
-/// `ls`.
+/// `berth compose ls`.
 pub(super) async fn projects(global: &GlobalFlags, client: &EngineClient, args: &ProjectsArgs) -> Outcome {
     let options = ListOptions {
         all: args.all,

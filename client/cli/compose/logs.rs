@@ -1,4 +1,4 @@
-//! The output of services, with their names in front of the lines.
+//! Prints service logs, prefixing each line with its container's name.
 
 use std::collections::VecDeque;
 use std::io::IsTerminal as _;
@@ -16,42 +16,42 @@ use crate::exit::{Failure, Outcome};
 use crate::progress::ProgressMode;
 use crate::terminal::{note, print};
 
-/// Lines that wait to be shown; whoever reads them waits then.
+/// Capacity of the log line queue; readers block when it is full.
 const LINE_QUEUE_CAPACITY: usize = 256;
 
-/// A longer line is shown in pieces.
+/// Longer log lines are split.
 const MAX_LINE_BYTES: usize = 64 << 10;
 
-/// Colours of names on a terminal.
+/// ANSI colour codes for the name prefixes.
 const COLOURS: [u8; 6] = [36, 33, 32, 35, 34, 96];
 
-/// How lines are shown.
+/// Formatting options for log lines.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct LogStyle {
     pub(super) timestamps: bool,
     pub(super) prefix: bool,
 }
 
-/// A container that has ended.
+/// The service and exit code of an exited container.
 #[derive(Debug)]
 pub(super) struct ServiceExit {
     pub(super) service: String,
     pub(super) code: i64,
 }
 
-/// What a reader of one container tells.
+/// A message from a container's log reader.
 enum LogEvent {
     Line(String),
     Exited(ServiceExit, String),
 }
 
-/// The output of several containers as it comes.
+/// Follows the logs of several containers.
 pub(super) struct LogFollower {
     events: mpsc::Receiver<LogEvent>,
     readers: JoinSet<Result<(), Failure>>,
 }
 
-/// One container and what stands before its lines.
+/// A container to read logs from, with its line prefix.
 #[derive(Clone)]
 struct LogSource {
     client: EngineClient,
@@ -60,7 +60,7 @@ struct LogSource {
     prefix: String,
 }
 
-/// `logs`.
+/// `berth compose logs`.
 pub(super) async fn logs(context: &ProjectContext, args: &ComposeLogsArgs) -> Outcome {
     let resources = context.resources().await?;
     context.check_services(&args.services, &resources)?;
@@ -77,7 +77,7 @@ pub(super) async fn logs(context: &ProjectContext, args: &ComposeLogsArgs) -> Ou
     let mut readers: JoinSet<Result<(), Failure>> = JoinSet::new();
     let mut pending: VecDeque<LogSource> = sources.into();
     loop {
-        // Those that go on are read at once, the others one after the other.
+        // With `--follow` the logs are read concurrently, otherwise sequentially.
         while args.follow || readers.is_empty() {
             let Some(source) = pending.pop_front() else { break };
             let (options, sender) = (options.clone(), sender.clone());
@@ -94,7 +94,7 @@ pub(super) async fn logs(context: &ProjectContext, args: &ComposeLogsArgs) -> Ou
     }
 }
 
-/// Containers by their names, and prefixes of one width.
+/// The selected containers sorted by name, with prefixes padded to equal width.
 fn log_sources(
     client: &EngineClient,
     resources: &ExistingResources,
@@ -136,19 +136,19 @@ fn print_event(event: LogEvent) -> std::io::Result<Option<ServiceExit>> {
     match event {
         LogEvent::Line(line) => print(&line).map(|()| None),
         LogEvent::Exited(exited, name) => {
-            note(&format!("{name} ended with exit code {}", exited.code));
+            note(&format!("{name} exited with code {}", exited.code));
             Ok(Some(exited))
         }
     }
 }
 
 impl LogSource {
-    /// Reads its log to the end.
+    /// Reads the container's log to the end.
     async fn read(&self, options: &LogsOptions, lines: &mpsc::Sender<LogEvent>) -> Result<(), Failure> {
         let inspected = self.client.inspect(&self.id).await?;
         let frames = match self.client.logs(&self.id, options).await {
             Ok(frames) => frames,
-            // Some drivers keep nothing that could be read.
+            // Some log drivers do not support reading.
             Err(error) if error.engine_status().is_some() => {
                 note(&format!("{}{error}", self.prefix));
                 return Ok(());
@@ -176,11 +176,11 @@ impl LogSource {
         let text = String::from_utf8_lossy(line);
         let text = format!("{}{}\n", self.prefix, text.trim_end_matches(['\r', '\n']));
         line.clear();
-        // Nobody listens any more when this process ends.
+        // The receiver is gone when this process is exiting.
         drop(lines.send(LogEvent::Line(text)).await);
     }
 
-    /// Reads its log as long as it runs, also when it is started again.
+    /// Follows the container's log across restarts, until it stops.
     async fn follow(
         self,
         timestamps: bool,
@@ -227,7 +227,7 @@ impl LogSource {
 }
 
 impl LogFollower {
-    /// Follows the containers of these services from a time on, in Unix seconds.
+    /// Follows the logs of these services' containers from `since` (Unix seconds).
     pub(super) fn new(
         client: &EngineClient,
         resources: &ExistingResources,
@@ -245,7 +245,7 @@ impl LogFollower {
         Self { events, readers }
     }
 
-    /// Shows lines until a container has ended; nothing when all have.
+    /// Prints log lines until a container exits; returns `None` once all have exited.
     pub(super) async fn next(&mut self) -> Result<Option<ServiceExit>, Failure> {
         loop {
             tokio::select! {

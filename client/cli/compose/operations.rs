@@ -1,4 +1,4 @@
-//! What is done to running services: `pause`, `wait`, `cp`, `stats`; and `version`.
+//! Compose commands on running services (`pause`, `wait`, `cp`, `stats`), and `version`.
 
 use berth_compose::{DownOptions, ExistingResources, Plan, is_unknown, names, number_of, service_of};
 use berth_sdk::WaitCondition;
@@ -14,10 +14,10 @@ use crate::docker::containers::files;
 use crate::exit::{self, Failure, Outcome};
 use crate::terminal::{note, print_line};
 
-/// Whose files and commands are understood. Scripts compare it with the least that they need.
+/// The Docker Compose version that Berth is compatible with. Scripts check it against their minimum.
 const COMPOSE_COMPAT_VERSION: &str = "2.40.3";
 
-/// `version`.
+/// `berth compose version`.
 pub(super) fn version(args: &ComposeVersionArgs) -> Outcome {
     if args.short {
         print_line(COMPOSE_COMPAT_VERSION)?;
@@ -32,7 +32,7 @@ pub(super) fn version(args: &ComposeVersionArgs) -> Outcome {
     Ok(0)
 }
 
-/// The containers of these services, or of all, by their numbers.
+/// The containers of these services (all if empty), sorted by service and replica number.
 fn containers<'a>(resources: &'a ExistingResources, services: &[String]) -> Vec<&'a ContainerSummary> {
     let is_selected = |container: &&ContainerSummary| {
         services.is_empty() || services.iter().any(|name| name == service_of(container))
@@ -42,13 +42,13 @@ fn containers<'a>(resources: &'a ExistingResources, services: &[String]) -> Vec<
     containers
 }
 
-/// The name of a container without its slash.
+/// A container's name without the leading slash.
 pub(super) fn name_of(container: &ContainerSummary) -> &str {
     let name = container.names.first().unwrap_or(&container.id);
     name.trim_start_matches('/')
 }
 
-/// `pause` and `unpause`.
+/// `berth compose pause` and `unpause`.
 pub(super) async fn pause(context: &ProjectContext, services: &[String], pauses: bool) -> Outcome {
     let resources = context.resources().await?;
     context.check_services(services, &resources)?;
@@ -68,7 +68,7 @@ pub(super) async fn pause(context: &ProjectContext, services: &[String], pauses:
     Ok(0)
 }
 
-/// `wait`: the first one that ends says the code.
+/// `berth compose wait`: returns the exit code of the first container to exit.
 pub(super) async fn wait(context: &ProjectContext, args: &ComposeWaitArgs) -> Outcome {
     let resources = context.resources().await?;
     context.check_services(&args.services, &resources)?;
@@ -101,7 +101,7 @@ pub(super) async fn wait(context: &ProjectContext, args: &ComposeWaitArgs) -> Ou
     Ok(exit::from_container_code(code))
 }
 
-/// `cp`: a service's name stands for its containers, whether they run or not.
+/// `berth compose cp`: a service name refers to its containers, running or not.
 pub(super) async fn copy(global: &GlobalFlags, context: &ProjectContext, args: &ComposeCpArgs) -> Outcome {
     let resources = context.resources().await?;
     let ids = |text: &str| -> Result<Option<Vec<String>>, Failure> {
@@ -144,7 +144,7 @@ pub(super) async fn copy(global: &GlobalFlags, context: &ProjectContext, args: &
     Ok(0)
 }
 
-/// `stats`.
+/// `berth compose stats`.
 pub(super) async fn stats(global: &GlobalFlags, context: &ProjectContext, args: ComposeStatsArgs) -> Outcome {
     let resources = context.resources().await?;
     context.check_services(&args.services, &resources)?;
@@ -152,7 +152,7 @@ pub(super) async fn stats(global: &GlobalFlags, context: &ProjectContext, args: 
     let running = running.filter(|container| container.state == "running");
     let containers: Vec<String> = running.map(|container| container.id.clone()).collect();
     if containers.is_empty() {
-        return Err(Failure::usage("no service runs".to_owned()));
+        return Err(Failure::usage("no service is running".to_owned()));
     }
     let args = StatsArgs {
         containers,

@@ -1,4 +1,4 @@
-//! `exec` and `run`: a person at a process of a service.
+//! `berth compose exec` and `run`: interactive sessions in a service's container.
 
 use std::collections::BTreeMap;
 use std::io::IsTerminal as _;
@@ -14,7 +14,7 @@ use crate::docker::containers::{attach, run as plain};
 use crate::exit::{self, Failure, Outcome};
 use crate::terminal::print_line;
 
-/// The container of a service with this number, or the first that runs.
+/// The service's running container with this replica number, or its first running one.
 pub(super) fn running_container<'a>(
     resources: &'a ExistingResources,
     service: &str,
@@ -37,7 +37,7 @@ fn has_terminal() -> bool {
     std::io::stdin().is_terminal() && std::io::stdout().is_terminal()
 }
 
-/// `exec`.
+/// `berth compose exec`.
 pub(super) async fn exec(global: &GlobalFlags, context: &ProjectContext, args: &ComposeExecArgs) -> Outcome {
     let resources = context.resources().await?;
     context.check_services(&[args.service().to_owned()], &resources)?;
@@ -52,7 +52,7 @@ pub(super) async fn exec(global: &GlobalFlags, context: &ProjectContext, args: &
     attach::exec(global, exec).await
 }
 
-/// `run`.
+/// `berth compose run`.
 pub(super) async fn run(client: &EngineClient, project: &Project, args: &ComposeRunArgs) -> Outcome {
     let Some(service) = project.services.get(args.service()) else {
         return Err(Failure::usage(format!("no such service: {}", args.service())));
@@ -62,7 +62,7 @@ pub(super) async fn run(client: &EngineClient, project: &Project, args: &Compose
         ..CreationArgs::default()
     };
     let executor = PlanExecutor::new(client);
-    // An optional one may belong to a profile that is not asked for.
+    // An optional dependency may belong to an inactive profile.
     let dependencies = service.depends_on.keys();
     let dependencies: Vec<String> = dependencies
         .filter(|name| project.services.contains_key(*name))
@@ -147,7 +147,7 @@ fn one_off(args: &ComposeRunArgs) -> Result<OneOff, Failure> {
     })
 }
 
-/// Twelve digits that no other container of `run` has.
+/// Twelve random hex digits that make a one-off container's name unique.
 fn slug() -> std::io::Result<String> {
     let id = std::fs::read_to_string("/proc/sys/kernel/random/uuid")?;
     Ok(id.chars().filter(char::is_ascii_hexdigit).take(12).collect())

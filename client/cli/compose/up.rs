@@ -1,4 +1,4 @@
-//! `up` and `create`.
+//! `berth compose up`, `create` and `scale`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::docker::containers::now;
 use crate::exit::{self, Failure, Outcome};
 use crate::terminal::{StopSignals, note};
 
-/// `up`.
+/// `berth compose up`.
 pub(super) async fn up(client: &EngineClient, project: &Project, args: &UpArgs) -> Outcome {
     let options = UpOptions {
         no_deps: args.no_deps,
@@ -24,8 +24,7 @@ pub(super) async fn up(client: &EngineClient, project: &Project, args: &UpArgs) 
     };
     if project.services.is_empty() {
         return Err(Failure::usage(
-            "no service is wanted: there is none in the files, or only of profiles that are not asked for"
-                .to_owned(),
+            "no service selected: the files define none, or only in inactive profiles".to_owned(),
         ));
     }
     if let Some(name) = &args.exit_code_from {
@@ -47,7 +46,7 @@ pub(super) async fn up(client: &EngineClient, project: &Project, args: &UpArgs) 
     run_attached(&executor, client, project, &options, args, started_at).await
 }
 
-/// `create`.
+/// `berth compose create`.
 pub(super) async fn create(client: &EngineClient, project: &Project, args: &CreateArgs) -> Outcome {
     let options = UpOptions {
         no_start: true,
@@ -64,7 +63,7 @@ pub(super) async fn create(client: &EngineClient, project: &Project, args: &Crea
     Ok(0)
 }
 
-/// `scale`.
+/// `berth compose scale`.
 pub(super) async fn scale(
     client: &EngineClient,
     project: &Project,
@@ -88,7 +87,7 @@ pub(super) async fn scale(
     Ok(0)
 }
 
-/// `SERVICE=NUMBER` for each.
+/// Parses `SERVICE=NUMBER` arguments.
 fn parse_replica_counts(texts: &[String]) -> Result<BTreeMap<String, u32>, Failure> {
     let pair = |text: &String| {
         let pair = text.split_once('=');
@@ -114,7 +113,7 @@ fn options(services: &[String], args: &CreationArgs) -> Result<UpOptions, Failur
     })
 }
 
-/// Has the images, and does what the plan says.
+/// Pulls or builds the images, then executes the `up` plan.
 pub(super) async fn converge(
     executor: &PlanExecutor,
     client: &EngineClient,
@@ -134,7 +133,7 @@ pub(super) async fn converge(
     executor.execute(project.up(&resources, options)?).await
 }
 
-/// The code to end with when a container has ended: that of the service that was named, whenever that one ends.
+/// Updates the exit code when a container exits: the `--exit-code-from` service determines it, whenever it exits.
 fn updated_exit_code(args: &UpArgs, exited: &ServiceExit, code: u8) -> u8 {
     if args.exit_code_from.as_ref() == Some(&exited.service) {
         exit::from_container_code(exited.code)
@@ -143,7 +142,7 @@ fn updated_exit_code(args: &UpArgs, exited: &ServiceExit, code: u8) -> u8 {
     }
 }
 
-/// Shows the output until all have ended or a person ends it.
+/// Streams the logs until all containers exit or the user interrupts.
 async fn run_attached(
     executor: &PlanExecutor,
     client: &EngineClient,
@@ -203,7 +202,7 @@ async fn run_attached(
                 executor.execute(plan).await?;
                 return Ok(exit::INTERRUPTED);
             }
-            // What they say at their end is shown, too.
+            // Keep printing logs while the containers shut down.
             exited = follow.next() => match exited? {
                 Some(exited) => code = updated_exit_code(args, &exited, code),
                 None => {

@@ -1,4 +1,4 @@
-//! `berth ambassador`: takes the ports that its flags name, and starts an ambassador on them.
+//! `berth ambassador`: binds the configured ports and starts an ambassador on them.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use tokio::net::{TcpListener, UdpSocket};
 use crate::args::{AmbassadorArgs, ServiceArg};
 use crate::daemon::config;
 
-/// Takes the ports, and begins to pass on what comes.
+/// Binds the ports and starts forwarding traffic.
 pub(crate) async fn start(store: EtcdClient, args: &AmbassadorArgs) -> anyhow::Result<Ambassador> {
     let services = SharedServices::new(&services_directory(&args.prefix));
     let timeouts = RouteTimeouts {
@@ -49,20 +49,20 @@ pub(crate) async fn start(store: EtcdClient, args: &AmbassadorArgs) -> anyhow::R
         for address in config::addresses("--metrics", text)? {
             let listener = TcpListener::bind(address).await;
             let listener = listener.with_context(|| format!("--metrics {address}"))?;
-            tracing::info!(metrics = %listener.local_addr()?, "figures are served");
+            tracing::info!(metrics = %listener.local_addr()?, "serving metrics");
             metrics.push(listener);
         }
     }
     Ok(Ambassador::start(store, services, ports, metrics)?)
 }
 
-/// Each service with the text of its address.
+/// Pairs each service with its listen address.
 fn listen_addresses(args: &AmbassadorArgs) -> anyhow::Result<Vec<(&ServiceArg, &str)>> {
     let all = args.services.iter().map(|service| {
         match (&service.listen, &args.listen) {
             (Some(listen), None) => Ok((service, listen.as_str())),
             (None, Some(listen)) if args.services.len() == 1 => Ok((service, listen.as_str())),
-            (None, None) => bail!("{}: where is it to be had? say --listen HOST:PORT", service.name),
+            (None, None) => bail!("{}: no listen address; use --listen HOST:PORT", service.name),
             (Some(_), Some(_)) | (None, Some(_)) => {
                 bail!("--listen: it is for one service without an address of its own, NAME=HOST:PORT for several")
             }

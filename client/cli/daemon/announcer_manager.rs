@@ -1,4 +1,4 @@
-//! The announcer of an engine: started with it, and anew when the host is reached elsewhere.
+//! Starts an engine's announcer, and restarts it when the host's advertised address changes.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -20,10 +20,10 @@ use berth_wire::registration::Registrations;
 /// The list of registered keys, in the engine's data directory.
 const REGISTERED_KEYS_FILE: &str = "registered.json";
 
-/// An announcer that runs.
+/// Stop channel and task handle of a running announcer.
 type RunningAnnouncer = (oneshot::Sender<KeysAtShutdown>, JoinHandle<()>);
 
-/// Starts announcers, one at a time.
+/// Starts and restarts the announcer; at most one runs at a time.
 #[derive(Debug)]
 pub(crate) struct AnnouncerManager {
     store: EtcdClient,
@@ -36,7 +36,7 @@ pub(crate) struct AnnouncerManager {
 }
 
 impl AnnouncerManager {
-    /// Announces the containers of this engine in a store. `cluster` is none for a host that belongs to none.
+    /// Starts registering this engine's containers in a store. `cluster` is `None` on a standalone host.
     pub(crate) async fn start(
         daemon: &Daemon,
         data_dir: &std::path::Path,
@@ -58,11 +58,11 @@ impl AnnouncerManager {
         Ok(manager)
     }
 
-    /// Registers containers as this cluster wants it from now on. A flag that names an address counts before the cluster's.
+    /// Restarts the announcer with this cluster's settings. `--advertise-host` overrides the cluster's address.
     pub(crate) async fn advertise(&self, cluster: Option<ClusterRegistration>) -> anyhow::Result<()> {
         let mut running = self.running.lock().await;
         if let Some((stop, announcer)) = running.take() {
-            // One that has ended already needs no stop.
+            // The send fails only if the announcer has already exited.
             let _ = stop.send(KeysAtShutdown::Keep);
             drop(announcer.await);
         }
@@ -87,10 +87,10 @@ impl AnnouncerManager {
         Ok(())
     }
 
-    /// Ends the announcer that runs.
+    /// Stops the running announcer.
     pub(crate) async fn stop(&self, keys_at_shutdown: KeysAtShutdown) {
         if let Some((stop, announcer)) = self.running.lock().await.take() {
-            // One that has ended already needs no stop.
+            // The send fails only if the announcer has already exited.
             let _ = stop.send(keys_at_shutdown);
             drop(announcer.await);
         }

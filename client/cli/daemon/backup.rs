@@ -1,4 +1,4 @@
-//! `berth backup` and `berth restore`: the whole store as one checked file, and a new cluster from it.
+//! `berth backup` saves the whole store as one verified file; `berth restore` creates a new cluster from it.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -14,10 +14,10 @@ use crate::exit::{FAILED, Failure, Outcome, store_failure};
 use crate::keys::kv::Session;
 use crate::terminal::{note, print};
 
-/// What is written between two syncs. One long sync at the end would hold up the log of a member on the same disk.
+/// Bytes written between syncs. One large sync at the end would stall the log of a member on the same disk.
 const SYNC_BYTES: u64 = 4 << 20;
 
-/// A member that gives no backup says why in a JSON document.
+/// Extracts the message from the JSON error of a rejected backup request.
 fn backup_error(error: SdkError) -> Failure {
     if let SdkError::Unexpected { endpoint, text, .. } = &error
         && let Ok(document) = serde_json::from_str::<serde_json::Value>(text)
@@ -31,11 +31,11 @@ fn backup_error(error: SdkError) -> Failure {
 /// Takes a backup of a live member.
 pub(crate) async fn backup(session: &Session, output: Output, args: BackupArgs) -> Outcome {
     let file = &args.file;
-    // Asked before anything is sent, and again by the system when the file gets its name.
+    // Fail early, before the request; `link` checks again when the file is put in place.
     if file.symlink_metadata().is_ok() {
-        return Err(Failure::usage(format!("{}: it is there already", file.display())));
+        return Err(Failure::usage(format!("{}: already exists", file.display())));
     }
-    let temp_file = TemporaryFile::new(file).with_context(|| format!("cannot make {}", file.display()));
+    let temp_file = TemporaryFile::new(file).with_context(|| format!("cannot create {}", file.display()));
     let temp_file = temp_file.map_err(|error| Failure::new(FAILED, error))?;
     let stream = session.client().backup(args.stale).await.map_err(backup_error)?;
     let from = stream.from.clone();
@@ -45,13 +45,13 @@ pub(crate) async fn backup(session: &Session, output: Output, args: BackupArgs) 
         .map_err(|error| Failure::new(FAILED, error))?;
     let persisted = temp_file.persist(file);
     persisted
-        .with_context(|| format!("cannot make {}", file.display()))
+        .with_context(|| format!("cannot create {}", file.display()))
         .map_err(|error| Failure::new(FAILED, error))?;
     print(&format_summary(output, &downloaded.0, downloaded.1, file))?;
     Ok(0)
 }
 
-/// Writes what comes in, and checks it on the way.
+/// Writes the backup stream to the file, verifying it as it arrives.
 async fn download(
     mut stream: BackupStream,
     temp_file: &TemporaryFile,
@@ -86,7 +86,7 @@ fn format_summary(output: Output, header: &BackupHeader, bytes: u64, file: &Path
     }
 }
 
-/// What a backup holds in either API.
+/// Describes a backup's v2 and v3 contents.
 fn contents(header: &BackupHeader) -> String {
     let v2 = format!("{} keys and directories at index {}", header.nodes, header.index);
     let v3 = format!("{} keys of v3 at revision {}", header.v3_keys, header.revision);
@@ -97,14 +97,14 @@ fn contents(header: &BackupHeader) -> String {
     }
 }
 
-/// A file that has no name of its own yet; it goes with this unless it is kept.
+/// A temporary file, deleted on drop unless persisted.
 struct TemporaryFile {
     file: File,
     path: PathBuf,
 }
 
 impl TemporaryFile {
-    /// Beside its place, so that it can be given its name. Values of keys may be secrets: only its owner reads it.
+    /// Creates the file next to its destination so that it can be linked there. Mode 0600, since values may be secrets.
     fn new(destination: &Path) -> io::Result<Self> {
         let mut name = destination.file_name().unwrap_or_default().to_owned();
         name.push(format!(".{}.tmp", std::process::id()));
@@ -114,7 +114,7 @@ impl TemporaryFile {
         Ok(Self { file, path })
     }
 
-    /// Gives it its name when it is on the disk. A file of that name that came meanwhile stays.
+    /// Syncs the file and links it to its destination. Never overwrites a file created there in the meantime.
     fn persist(self, destination: &Path) -> io::Result<()> {
         self.file.sync_all()?;
         fs::hard_link(&self.path, destination)?;
@@ -127,12 +127,12 @@ impl TemporaryFile {
 
 impl Drop for TemporaryFile {
     fn drop(&mut self) {
-        // What cannot be removed hurts nobody.
+        // A leftover temporary file is harmless.
         let _ = fs::remove_file(&self.path);
     }
 }
 
-/// Makes the data directory of a member of a new cluster.
+/// Restores a backup into the data directory of a member of a new cluster.
 pub(crate) fn restore(output: Output, args: RestoreArgs) -> Outcome {
     let failed = |error: anyhow::Error| Failure::new(FAILED, error);
     let initial_cluster = match args.initial_cluster.as_deref().map(str::trim) {
@@ -157,7 +157,7 @@ pub(crate) fn restore(output: Output, args: RestoreArgs) -> Outcome {
     let next = if is_host_data_dir {
         "restore the other members, and then start berth on all of them".to_owned()
     } else {
-        // A restored member knows its cluster.
+        // A restored data directory contains the membership, so no cluster flags are needed.
         format!(
             "berth store --data-dir {} --name {}",
             options.data_dir.display(),

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 
 use crate::args::EngineArgs;
 
-/// The gate of an engine that only cleans up; none for any other engine.
+/// Returns a gate that blocks all container starts for a cleanup-only engine, otherwise `None`.
 pub(super) fn gate(args: &EngineArgs) -> Option<Arc<dyn StartGate>> {
     let device = |path| std::fs::metadata(path).map(|file| file.rdev()).ok();
     let has_no_input = device("/proc/self/fd/0").is_some_and(|input| Some(input) == device("/dev/null"));

@@ -1,4 +1,4 @@
-//! From flags to the settings of the servers.
+//! Converts flags into server configurations.
 
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
@@ -18,13 +18,13 @@ use crate::daemon::tls::ListenerKind;
 use crate::daemon::userns;
 use crate::docker::system::VERSION;
 
-/// Is there where the kernel speaks IPv6.
+/// Exists if the kernel supports IPv6.
 const IPV6_PROC_FILE: &str = "/proc/net/if_inet6";
 
-/// The longest election time-out that etcd takes, in milliseconds.
+/// etcd's maximum election timeout, in milliseconds.
 const MAX_ELECTION_MS: u64 = 50_000;
 
-/// The rules of etcd for the two times, in milliseconds.
+/// Validates the heartbeat interval and election timeout (in milliseconds) by etcd's rules.
 fn validate_raft_timing(heartbeat: u64, election: u64) -> Result<(), String> {
     if heartbeat == 0 {
         return Err("--heartbeat-interval must be >0 (set to 0ms)".to_owned());
@@ -45,7 +45,7 @@ fn validate_raft_timing(heartbeat: u64, election: u64) -> Result<(), String> {
     Ok(())
 }
 
-/// By which names the flags of addresses are known in messages.
+/// Which spelling of the address flags to use in error messages.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum FlagStyle {
     /// `--listen-client`
@@ -63,7 +63,7 @@ impl FlagStyle {
     }
 }
 
-/// The addresses of a list: those without TLS, and those with it.
+/// Resolves listen addresses and splits them into plaintext and TLS.
 pub(crate) fn plain_and_secure(
     flag: &str,
     list: &[String],
@@ -94,7 +94,7 @@ fn client_limits(flags: &StoreFlags) -> ClientLimits {
     }
 }
 
-/// The settings of a store.
+/// Builds a store's configuration.
 pub(crate) fn node(flags: &StoreFlags, data_dir: &Path, names: FlagStyle) -> anyhow::Result<NodeConfig> {
     let (client_tls, peer_tls) = flags.tls.client_and_peer()?;
     let (flag, has_certificate) = (names.flag("listen-client"), client_tls.has_certificate());
@@ -161,7 +161,7 @@ pub(crate) fn node(flags: &StoreFlags, data_dir: &Path, names: FlagStyle) -> any
     })
 }
 
-/// The domain that names the members, with the token and whether their cluster is there already.
+/// The SRV discovery settings, the cluster token, and whether the cluster already exists.
 fn srv(flags: &StoreFlags) -> Option<(SrvDiscovery, String, bool)> {
     let domain = flags.discovery_srv.clone().filter(|domain| !domain.is_empty())?;
     let discovery = SrvDiscovery {
@@ -173,7 +173,7 @@ fn srv(flags: &StoreFlags) -> Option<(SrvDiscovery, String, bool)> {
     Some((discovery, flags.initial_cluster_token.clone(), existing))
 }
 
-/// The same client for a user, `NAME:PASSWORD`; a name alone has the empty password.
+/// Adds `NAME:PASSWORD` credentials to the client; a bare name gets an empty password.
 pub(crate) fn with_user(store: EtcdClient, user: Option<&str>) -> EtcdClient {
     let Some(user) = user.filter(|user| !user.is_empty()) else {
         return store;
@@ -182,7 +182,7 @@ pub(crate) fn with_user(store: EtcdClient, user: Option<&str>) -> EtcdClient {
     store.with_user(name, password)
 }
 
-/// Origins separated by commas.
+/// Splits a comma-separated list of CORS origins.
 fn cors(text: &str) -> Vec<String> {
     let origins = text.split(',').map(str::trim);
     origins
@@ -191,7 +191,7 @@ fn cors(text: &str) -> Vec<String> {
         .collect()
 }
 
-/// Refuses what no browser names as an origin: it would never match.
+/// Rejects malformed origins, which could never match a browser's `Origin` header.
 fn check_cors(flag: &str, origins: &[String]) -> anyhow::Result<()> {
     for origin in origins.iter().filter(|origin| *origin != "*") {
         let host = origin.split_once("://").map(|(_, host)| host);
@@ -202,7 +202,7 @@ fn check_cors(flag: &str, origins: &[String]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether an address is served over TLS. Without a scheme it is if there is a certificate.
+/// Whether an address uses TLS. An address without a scheme does if a certificate is configured.
 fn is_secure(text: &str, has_certificate: bool) -> bool {
     let text = text.trim();
     text.starts_with("https://") || (has_certificate && !text.contains("://"))
@@ -212,14 +212,14 @@ pub(crate) fn has_ipv6() -> bool {
     Path::new(IPV6_PROC_FILE).exists()
 }
 
-/// The addresses of `HOST:PORT`; a URL is taken as well, as etcd's flags have them.
+/// Resolves `HOST:PORT`, or a URL as in etcd's flags.
 pub(crate) fn addresses(flag: &str, text: &str) -> anyhow::Result<Vec<SocketAddr>> {
     let text = text.trim();
     let rest = text
         .strip_prefix("http://")
         .or_else(|| text.strip_prefix("https://"));
     let plain = rest.unwrap_or(text).trim_end_matches('/');
-    // A port alone is that of every address; where there is IPv6, one socket has both families.
+    // A bare port means all addresses, using one dual-stack socket if IPv6 is available.
     let wildcard = if has_ipv6() { "[::]" } else { "0.0.0.0" };
     let host_port = if plain.starts_with(':') {
         format!("{wildcard}{plain}")
@@ -236,7 +236,7 @@ pub(crate) fn addresses(flag: &str, text: &str) -> anyhow::Result<Vec<SocketAddr
     Ok(resolved)
 }
 
-/// The addresses for figures, of lists separated by commas, and whether each is https.
+/// Resolves the comma-separated metrics addresses, each with whether it uses https.
 fn metrics_listen(flag: &str, lists: &[String]) -> anyhow::Result<Vec<(SocketAddr, bool)>> {
     let texts = lists.iter().flat_map(|list| list.split(','));
     let mut resolved = Vec::new();
@@ -251,7 +251,7 @@ fn metrics_listen(flag: &str, lists: &[String]) -> anyhow::Result<Vec<(SocketAdd
     Ok(resolved)
 }
 
-/// The settings of an engine's API.
+/// Builds the Engine API configuration.
 pub(crate) fn api(global: &GlobalFlags, flags: &EngineFlags) -> anyhow::Result<ApiConfig> {
     let socket = socket_path(global, flags);
     if !socket.starts_with('/') {
@@ -268,7 +268,7 @@ pub(crate) fn api(global: &GlobalFlags, flags: &EngineFlags) -> anyhow::Result<A
     })
 }
 
-/// The settings of an engine.
+/// Builds an engine's configuration.
 pub(crate) fn engine(flags: &EngineFlags, data_dir: &Path) -> anyhow::Result<EngineConfig> {
     Ok(EngineConfig {
         data_dir: absolute(data_dir)?,
@@ -292,13 +292,13 @@ pub(crate) fn engine(flags: &EngineFlags, data_dir: &Path) -> anyhow::Result<Eng
     })
 }
 
-/// The socket: that of --socket, or the one of --host where it was typed, as dockerd has it.
+/// The API socket path: --host if given on the command line, as in dockerd, otherwise --socket.
 fn socket_path<'a>(global: &'a GlobalFlags, flags: &'a EngineFlags) -> &'a str {
     let typed = global.host.strip_prefix("unix://").filter(|_| global.host_typed);
     typed.unwrap_or_else(|| flags.socket.strip_prefix("unix://").unwrap_or(&flags.socket))
 }
 
-/// The user of the process that clients talk to.
+/// The user of the unprivileged front-end process.
 fn front_user(flags: &EngineFlags) -> anyhow::Result<Option<FrontUser>> {
     if !flags.privilege_split {
         return Ok(None);
@@ -333,7 +333,7 @@ fn front_user(flags: &EngineFlags) -> anyhow::Result<Option<FrontUser>> {
     Ok(Some(FrontUser { user, group }))
 }
 
-/// The TCP ports of an engine: those of --listen, and one of --host where it was typed, as dockerd has it.
+/// The engine's TCP listeners: --listen, plus --host if given on the command line, as in dockerd.
 fn tcp(global: &GlobalFlags, flags: &EngineFlags) -> anyhow::Result<Option<TcpConfig>> {
     let mut texts: Vec<&str> = flags.listen.iter().map(String::as_str).collect();
     if global.host_typed && !global.host.starts_with("unix://") {
@@ -355,8 +355,8 @@ fn tcp(global: &GlobalFlags, flags: &EngineFlags) -> anyhow::Result<Option<TcpCo
     let ApiTls { tlsverify, .. } = &flags.tls;
     if !tlsverify {
         bail!(
-            "--listen tcp://{}: it needs --tlsverify, with --tlscacert, --tlscert and --tlskey: whoever reaches the API is \
-             root on this host",
+            "--listen tcp://{}: it needs --tlsverify, with --tlscacert, --tlscert and --tlskey: anyone who \
+             can reach the API is root on this host",
             listen[0]
         );
     }
@@ -364,12 +364,12 @@ fn tcp(global: &GlobalFlags, flags: &EngineFlags) -> anyhow::Result<Option<TcpCo
     Ok(Some(TcpConfig { listen, tls }))
 }
 
-/// Mounts and sockets outlive the working directory of this process.
+/// Makes a path absolute, because mounts and sockets outlive this process's working directory.
 fn absolute(path: &Path) -> anyhow::Result<PathBuf> {
     std::path::absolute(path).with_context(|| path.display().to_string())
 }
 
-/// This program's file. One that was replaced while it runs has no path any more, but can still be opened.
+/// Path of this executable. Falls back to `/proc/self/exe` if the file was replaced while running.
 pub(crate) fn executable() -> anyhow::Result<PathBuf> {
     let path = std::env::current_exe().context("finding berth's own executable")?;
     Ok(if path.exists() {

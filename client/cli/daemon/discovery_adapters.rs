@@ -1,4 +1,4 @@
-//! What the engine of this process tells those who announce and follow its containers.
+//! Adapters between the in-process engine and service discovery (the announcer and the service cache).
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use berth_engine::{Confirmation, Engine};
 use berth_wire::registration::Registrations;
 use tokio::sync::watch;
 
-/// Tells the engine what the announcer has done.
+/// Reports the announcer's results to the engine.
 #[derive(Debug)]
 pub(crate) struct EngineConfirmation(pub(crate) Confirmation);
 
@@ -22,7 +22,7 @@ impl SyncObserver for EngineConfirmation {
     }
 }
 
-/// The containers of an engine, for those who look for services.
+/// Exposes the engine's local containers to service discovery.
 pub(crate) fn local_containers(engine: &Engine) -> LocalContainers {
     let residents = engine.container_addresses();
     let (changed, changes) = watch::channel(());

@@ -1,4 +1,4 @@
-//! `--listen-dns`: takes the ports where DNS answers for services, and tells that server of the engine's networks.
+//! `--listen-dns`: binds the service discovery DNS ports and gives the DNS server the engine's networks.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -14,13 +14,13 @@ use tokio::net::TcpListener;
 use crate::args::DnsFlags;
 use crate::daemon::config;
 
-/// Where DNS answers unless somebody says otherwise: only programs of this host reach it.
+/// Default DNS listen address; reachable only from this host.
 const DEFAULT_DNS_ADDR: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 8600);
 
-/// How often a free port is looked for that both UDP and TCP can have.
+/// Attempts to find a port that is free for both UDP and TCP.
 const MAX_BIND_ATTEMPTS: usize = 16;
 
-/// The networks of an engine of this process.
+/// The networks of the in-process engine.
 #[derive(Debug)]
 struct EngineNetworks(EngineHandle);
 
@@ -34,12 +34,13 @@ impl ContainerNetworks for EngineNetworks {
     }
 }
 
-/// Has the containers of an engine answered like programs of this host, if they ask at its ports.
+/// Makes the DNS server treat queries from the engine's containers like those from local programs.
 pub(crate) fn allow_containers(server: &DnsServer, engine: &EngineHandle) {
     server.allow_networks(EngineNetworks(engine.clone()));
 }
 
-/// Takes the ports. Without the flag it is the usual one if `has_usual`; that somebody else has it is no error then.
+/// Binds the DNS ports. Without the flag, binds the default address if `use_default` is set, and only warns
+/// if it is in use.
 pub(crate) async fn listen(flags: &DnsFlags, use_default: bool) -> anyhow::Result<DnsListeners> {
     let zone = Zone::parse(&flags.dns_suffix)?;
     let texts = flags.listen_dns.iter().flatten();
@@ -59,14 +60,14 @@ pub(crate) async fn listen(flags: &DnsFlags, use_default: bool) -> anyhow::Resul
         match bind(DEFAULT_DNS_ADDR).await {
             Ok(port) => ports.push(port),
             Err(error) => tracing::warn!(
-                "{error:#}: services are not answered by DNS there; --listen-dns chooses another port, or none"
+                "{error:#}: not serving DNS there; use --listen-dns to choose another port or disable it"
             ),
         }
     }
     Ok(DnsListeners::new(zone, ports))
 }
 
-/// The same port for UDP and TCP; for port 0 one that is free for both.
+/// Binds UDP and TCP on the same port; for port 0, picks one that is free for both.
 async fn bind(address: SocketAddr) -> anyhow::Result<(UdpSocket, TcpListener)> {
     let mut tries = if address.port() == 0 { MAX_BIND_ATTEMPTS } else { 1 };
     loop {
@@ -94,7 +95,7 @@ mod tests {
 
     async fn listen_error(address: &str, suffix: &str) -> String {
         let bound = listen(&flags(Some(address), suffix), true).await;
-        format!("{:#}", bound.expect_err("it cannot be"))
+        format!("{:#}", bound.expect_err("listen should fail"))
     }
 
     #[tokio::test]
@@ -104,7 +105,7 @@ mod tests {
         let address = udp.local_addr().expect("an address").to_string();
         let error = listen_error(&address, "berth").await;
         assert!(error.contains(&format!("--listen-dns {address}, by TCP: ")));
-        // The other half alone is enough.
+        // A conflict on UDP alone also fails.
         drop(tcp);
         let error = listen_error(&address, "berth").await;
         assert!(error.contains(&format!("--listen-dns {address}, by UDP: ")));
@@ -112,7 +113,7 @@ mod tests {
         assert!(listen_error("127.0.0.1:0", "").await.contains("--dns-suffix"));
         for (address, use_default) in [(Some(""), true), (None, false)] {
             let none = listen(&flags(address, "berth"), use_default).await;
-            assert!(none.expect("nothing to take").is_empty());
+            assert!(none.expect("nothing to bind").is_empty());
         }
     }
 }

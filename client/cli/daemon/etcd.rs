@@ -1,4 +1,4 @@
-//! berth under the name `etcd`: a member that is started with etcd's words.
+//! berth invoked as `etcd`: runs a member configured with etcd's flags.
 
 pub(crate) mod urls;
 
@@ -20,10 +20,10 @@ use crate::exit;
 use crate::terminal::{print, report};
 use urls::Urls;
 
-/// What the releases of etcd take for the address of a lone member.
+/// The default peer URLs of a single member across etcd releases.
 const ETCD_DEFAULT_PEER_URLS: [&str; 2] = ["http://localhost:2380", "http://localhost:7001"];
 
-/// Does what the words and the environment say; gives the exit code.
+/// Runs the `etcd` command and returns its exit code.
 pub(crate) fn run(argv: &[OsString]) -> u8 {
     let environment: Vec<(String, String)> = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
@@ -60,7 +60,7 @@ pub(crate) fn run(argv: &[OsString]) -> u8 {
     match serve::member(node) {
         Ok(()) => 0,
         Err(error) if fallback.is_some() && serve::is_discovery_full(&error) => {
-            tracing::warn!("{error:#}: going on as a gateway to it (--discovery-fallback proxy)");
+            tracing::warn!("{error:#}: continuing as a gateway to it (--discovery-fallback proxy)");
             exit_code(fallback.map_or(Ok(()), serve::gateway))
         }
         Err(error) => {
@@ -70,7 +70,7 @@ pub(crate) fn run(argv: &[OsString]) -> u8 {
     }
 }
 
-/// The settings of a gateway, and the level of its log, if the words start one.
+/// The gateway configuration and log level, if the flags select gateway mode.
 fn gateway_config(parsed: &ParsedFlags) -> Result<Option<(ProxyConfig, log::Level)>, FlagError> {
     match parsed.get("proxy").unwrap_or("off") {
         "off" | "" | "on" | "readonly" => {}
@@ -123,7 +123,7 @@ fn print_info(text: &str) -> u8 {
     if print(text).is_ok() { 0 } else { exit::BROKEN_PIPE }
 }
 
-/// In the form that scripts look for.
+/// The version text in etcd's format, which scripts parse.
 fn version() -> String {
     let commit = option_env!("BERTH_GIT_COMMIT").unwrap_or("none");
     let machine = match std::env::consts::ARCH {
@@ -149,17 +149,17 @@ fn help() -> String {
     text
 }
 
-/// What a command line comes to.
+/// The member configuration derived from an `etcd` command line.
 #[derive(Debug)]
 struct Settings {
     node: NodeConfig,
     level: log::Level,
-    /// What it is started as if there are enough members already.
+    /// Gateway configuration to fall back to if discovery finds the cluster full.
     fallback: Option<ProxyConfig>,
 }
 
-/// The gateway that a member becomes which is one too many. Where nothing was said about that, what no gateway can do is no
-/// reason not to start.
+/// The gateway configuration to use if discovery finds the cluster full. Flags that are invalid for a gateway
+/// are an error only if `--discovery-fallback` was given explicitly.
 fn fallback(
     parsed: &ParsedFlags,
     flags: &StoreFlags,
@@ -175,7 +175,7 @@ fn fallback(
     }
 }
 
-/// All checks that need no port.
+/// Builds the settings, running all validation that does not need to bind a port.
 fn member_settings(parsed: &ParsedFlags) -> Result<Settings, FlagError> {
     let data_dir = data_dir(parsed);
     let mut flags: StoreFlags = parsed.flags()?;
@@ -197,7 +197,7 @@ fn member_settings(parsed: &ParsedFlags) -> Result<Settings, FlagError> {
     flags.advertise_client_urls = clients.advertise;
     flags.listen_client = clients.listen;
     flags.listen_peer = peers.listen.join(",");
-    // It was read by etcd's rules.
+    // `--initial-cluster` was already parsed above, by etcd's rules.
     flags.initial_cluster = None;
     let node = config::node(&flags, &data_dir, FlagStyle::Etcd);
     let node = node.map_err(|error| config_error(format!("{error:#}")))?;
@@ -211,7 +211,7 @@ fn member_settings(parsed: &ParsedFlags) -> Result<Settings, FlagError> {
     })
 }
 
-/// For Go's network library the wildcard of IPv4 is that of IPv6 too, where the machine has that.
+/// Like Go, treats the IPv4 wildcard address as dual-stack if the machine has IPv6.
 fn use_dual_stack(node: &mut NodeConfig) {
     if !config::has_ipv6() {
         return;
@@ -245,19 +245,20 @@ fn log_level(parsed: &ParsedFlags) -> Result<log::Level, FlagError> {
     }
 }
 
-/// Whether the directory holds a member: what was said at its first start counts, and not what is said now.
+/// Whether the data directory is already initialized, in which case the bootstrap flags are ignored.
 fn has_member(data_dir: &Path) -> Result<bool, FlagError> {
     if data_dir.join("member").is_dir() || data_dir.join("proxy").is_dir() {
         return Err(config_error(format!(
-            "--data-dir {}: it holds the data of etcd itself, which cannot be read; bring the keys of v3 with \
-             'berth restore' from a snapshot of etcd, and those of v2 with 'berth export' and 'berth import --keys'",
+            "--data-dir {}: it holds the data of etcd itself, which cannot be read; migrate v3 keys with \
+             'berth restore' from an etcd snapshot, and v2 keys with 'berth export' and 'berth import \
+             --keys'",
             data_dir.display()
         )));
     }
     Ok(data_dir.join("member").is_file())
 }
 
-/// The members that form the cluster; none if this one is alone.
+/// The initial cluster membership; `None` for a single member.
 fn cluster(
     parsed: &ParsedFlags,
     flags: &StoreFlags,
@@ -284,7 +285,7 @@ fn cluster(
     let own: &[String] = own.map_or(&[], |member| &member.peer_urls);
     let is_explicit =
         parsed.get("initial-advertise-peer-urls").is_some() || parsed.get("peer-addr").is_some();
-    // Who has others to talk to is known by the URLs of the list.
+    // In a multi-member cluster, the peer URLs default to this member's entry in `--initial-cluster`.
     let urls_match =
         peers.advertises(own, is_explicit) || (!is_explicit && members.len() > 1 && !own.is_empty());
     if !urls_match {
@@ -294,7 +295,8 @@ fn cluster(
             peers.advertise.join(",")
         )));
     }
-    // A lone member is a cluster of its own kind, which needs no name; where it joins one, the list says whom to ask.
+    // A new single-member cluster needs no member list or token. A joining member needs the list to know
+    // which peers to contact.
     if members.len() == 1 && !existing {
         return Ok(None);
     }

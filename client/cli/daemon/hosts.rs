@@ -1,4 +1,4 @@
-//! The store of `berth dev` with the cluster of hosts that it may belong to.
+//! The store of `berth dev` and its optional cluster membership.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
@@ -21,24 +21,24 @@ use crate::daemon::tls::{self, ListenerKind};
 use crate::docker::system::VERSION;
 use berth_discovery::announce::{hostname, services_directory};
 
-/// A store that may be one host's or a cluster's.
+/// A host's store, either standalone or part of a cluster.
 #[derive(Debug)]
 pub(crate) struct HostStore {
     process_store: Arc<ProcessStore>,
     cluster: Arc<Cluster>,
-    /// A client of it, whoever serves it.
+    /// A store client, which works whether this host runs a member or a gateway.
     pub(crate) client: EtcdClient,
 }
 
 impl HostStore {
-    /// Starts the store as what it was last.
+    /// Starts the store in its last recorded role.
     pub(crate) async fn start(args: &DevArgs, api: &ApiConfig) -> anyhow::Result<Self> {
         let labels = labels(&args.label)?;
         let store_dir = args.data_dir.join("store");
         if args.data_dir.join("member").exists() && !store_dir.exists() {
             let data_dir = args.data_dir.display();
             bail!(
-                "{data_dir} is the data directory of a store alone: start it with berth store --data-dir {data_dir}, or move \
+                "{data_dir} is the data directory of a standalone store: start it with berth store --data-dir {data_dir}, or move \
                  what is in it to {}",
                 store_dir.display()
             );
@@ -96,7 +96,7 @@ impl HostStore {
         })
     }
 
-    /// Answers docker's words for a cluster.
+    /// The handler for Docker's cluster API endpoints.
     pub(crate) fn api(&self) -> Arc<dyn ClusterBackend> {
         Arc::new(ClusterApi(
             Arc::clone(&self.cluster),
@@ -104,22 +104,22 @@ impl HostStore {
         ))
     }
 
-    /// How containers are registered; none without a cluster.
+    /// The cluster's container registration settings; `None` on a standalone host.
     pub(crate) fn advertised(&self) -> Option<ClusterRegistration> {
         self.cluster.advertised()
     }
 
-    /// Holds containers back that may have moved while the engine was down.
+    /// The start gate that blocks containers which may have been rescheduled while the engine was down.
     pub(crate) fn gate(&self) -> Arc<dyn StartGate> {
         Arc::new(ClusterStartGate(Arc::clone(&self.cluster)))
     }
 
-    /// The engine is about to end.
+    /// Notifies the cluster that the engine is about to shut down.
     pub(crate) async fn on_engine_shutdown(&self, keeps_containers: bool) {
         self.cluster.on_engine_shutdown(keeps_containers).await;
     }
 
-    /// The engine that registers at the address of this host is there.
+    /// Attaches the engine's announcer, which registers containers at this host's address.
     pub(crate) fn set_announcer(&self, announcer: &Arc<AnnouncerManager>) {
         self.process_store.set_announcer(announcer);
     }
@@ -141,7 +141,7 @@ fn labels(args: &[String]) -> anyhow::Result<BTreeMap<String, String>> {
     labels.collect()
 }
 
-/// What the store's page shows of hosts, as soon as there is a cluster.
+/// Supplies host data to the store's web UI once the cluster is initialized.
 #[derive(Debug, Default)]
 struct ClusterPages(OnceLock<Weak<Cluster>>);
 
@@ -206,7 +206,7 @@ impl ClusterBackend for ClusterApi {
     ) -> ClusterResponse<'a> {
         let (api, method, query, body) = (self.1.clone(), method.to_owned(), query.to_owned(), body.to_vec());
         let path: Vec<String> = path.iter().map(|segment| (*segment).to_owned()).collect();
-        // A client that is interrupted must not leave a join or a leave half done.
+        // Run in a separate task so that a client disconnect cannot cancel a join or leave halfway.
         let task = tokio::spawn(async move { api.handle(&method, &path, &query, body).await });
         Box::pin(async move { task.await.ok()? })
     }

@@ -1,5 +1,5 @@
-//! Disks that have space, but no place for further files. The kernel says the same of them as of full ones, and people look for
-//! large files in vain.
+//! Detects inode exhaustion. The kernel reports ENOSPC, as for a full disk, which misleads users into looking
+//! for large files.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -10,13 +10,14 @@ use nix::sys::statvfs::statvfs;
 /// Directories that this process writes to.
 static WATCHED_DIRS: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 
-/// This process writes to a directory, which need not be there yet.
+/// Registers a directory that this process writes to; it need not exist yet.
 pub(crate) fn watch(directory: &Path) {
     let mut written = WATCHED_DIRS.lock().unwrap_or_else(PoisonError::into_inner);
     written.push(directory.to_owned());
 }
 
-/// What is missing where a disk is full though it has space. Commands write to where they are started.
+/// Returns a hint if a registered directory's file system is out of inodes. Client commands register none and
+/// check the working directory.
 pub(crate) fn exhaustion_hint() -> Option<String> {
     let written = WATCHED_DIRS.lock().unwrap_or_else(PoisonError::into_inner);
     let here = [PathBuf::from(".")];
@@ -30,7 +31,7 @@ fn exhaustion_hint_for(directory: &Path) -> Option<String> {
     let directory = std::path::absolute(directory).ok()?;
     let existing = directory.ancestors().find(|path| path.exists())?;
     let stats = statvfs(existing).ok()?;
-    // Some file systems count none.
+    // Some file systems do not report inode counts.
     if stats.files() == 0 || stats.files_available() > 0 {
         return None;
     }

@@ -1,4 +1,5 @@
-//! Links of containers to services elsewhere: the engine has the sockets, and an ambassador in its process leads them on.
+//! Container links to remote services: the engine owns the sockets, and an in-process ambassador forwards
+//! their traffic.
 
 use std::pin::Pin;
 use std::sync::OnceLock;
@@ -12,26 +13,26 @@ use berth_sdk::EtcdClient;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-/// How long a connection waits for an instance that takes it; then it is closed.
+/// How long a connection waits for an available instance before it is closed.
 const INSTANCE_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a connection may go on when its instance has left and there is another.
+/// How long a connection stays open after its instance is deregistered, if another instance is available.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Longest wait for the first list of services; without it there are none.
+/// Timeout for the initial service list; until it arrives, no services are known.
 const INITIAL_LIST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The services of the store, as an engine's links lead to them.
+/// Resolves an engine's container links to the services registered in the store.
 #[derive(Debug)]
 pub(crate) struct StoreLinks {
     store: EtcdClient,
     services: SharedServices,
-    /// Follows the store from the first link on, unless somebody else does it.
+    /// Task that watches the store, started on the first link unless the cache is updated elsewhere.
     watcher: OnceLock<JoinSet<()>>,
 }
 
 impl StoreLinks {
-    /// After a copy that somebody keeps up to date, or else one of its own.
+    /// Uses the externally updated service cache if one is given, otherwise creates its own.
     pub(crate) fn new(store: EtcdClient, prefix: &str, followed: Option<SharedServices>) -> Self {
         let follower = match &followed {
             Some(_) => OnceLock::from(JoinSet::new()),
@@ -44,12 +45,12 @@ impl StoreLinks {
         }
     }
 
-    /// The copy that links go by.
+    /// The service cache used to resolve links.
     pub(crate) fn services(&self) -> &SharedServices {
         &self.services
     }
 
-    /// In a Tokio runtime.
+    /// Starts watching the store if needed. Must be called within a Tokio runtime.
     fn follow(&self) {
         self.watcher.get_or_init(|| {
             let mut follower = JoinSet::new();
@@ -70,7 +71,7 @@ impl Services for StoreLinks {
                 }
             };
             if timeout(INITIAL_LIST_TIMEOUT, listed).await.is_err() {
-                tracing::warn!("the store does not answer: links lead to containers of this host only");
+                tracing::warn!("the store is not responding: links reach only containers on this host");
             }
         })
     }
@@ -113,7 +114,7 @@ impl Services for StoreLinks {
         Box::pin(async move {
             match relay_port(socket) {
                 Ok(port) => proxy_link(port, route).await,
-                Err(error) => tracing::error!(service, %error, "a link leads nowhere"),
+                Err(error) => tracing::error!(service, %error, "cannot forward link traffic"),
             }
         })
     }

@@ -1,4 +1,4 @@
-//! One log of the servers, on standard error.
+//! Server logging to standard error.
 
 use std::io::{self, IsTerminal, Write};
 use std::sync::OnceLock;
@@ -7,15 +7,15 @@ use berth_node::{LogLevel, SetLogLevel};
 use berth_wire::failure::explained;
 use tracing_subscriber::EnvFilter;
 
-/// The variable with the level or filter of the log.
+/// Environment variable that sets the log level or filter.
 const LOG_ENV_VAR: &str = "BERTH_LOG";
 
-/// What replaces the filter of the log while it runs.
+/// Callback that replaces the log filter at runtime.
 type ReloadFilter = Box<dyn Fn(EnvFilter) -> bool + Send + Sync>;
 
 static RELOAD_FILTER: OnceLock<ReloadFilter> = OnceLock::new();
 
-/// How much is told.
+/// Log verbosity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Level {
     Error,
@@ -35,12 +35,12 @@ impl Level {
     }
 }
 
-/// Sends the log of this process to standard error. A filter that cannot be read is told and replaced.
+/// Initializes logging to standard error. An invalid filter is reported and the default used.
 pub(crate) fn to_stderr() {
     to_stderr_at(Level::Info);
 }
 
-/// The same with a level that the variable can replace.
+/// Initializes logging with a default level, which `BERTH_LOG` overrides.
 pub(crate) fn to_stderr_at(level: Level) {
     let default = || EnvFilter::new(level.name());
     let (filter, error) = match std::env::var(LOG_ENV_VAR).as_deref() {
@@ -55,7 +55,7 @@ pub(crate) fn to_stderr_at(level: Level) {
         .with_ansi(std::io::stderr().is_terminal())
         .with_target(false)
         .with_writer(|| AnnotatedStderr(io::stderr()))
-        // A line that cannot be written is lost, on a full disk say; to tell of it would end the process.
+        // Drop lines that cannot be written (on a full disk, say); reporting the error would crash the process.
         .log_internal_errors(false)
         .with_filter_reloading();
     let filter = log.reload_handle();
@@ -65,15 +65,15 @@ pub(crate) fn to_stderr_at(level: Level) {
     }
     let replace = move |new| filter.reload(new).is_ok();
     if installed.is_err() || RELOAD_FILTER.set(Box::new(replace)).is_err() {
-        tracing::warn!("a log was installed before");
+        tracing::warn!("a logger is already installed");
     }
 }
 
-/// Standard error, where lines about full disks say what is missing.
+/// A stderr writer that adds a diagnostic hint to disk-full errors.
 struct AnnotatedStderr(io::Stderr);
 
 impl Write for AnnotatedStderr {
-    /// Takes a whole line.
+    /// Expects one complete log line per call.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(line);
         let text = explained(text.trim_end_matches('\n').to_owned());
@@ -86,7 +86,7 @@ impl Write for AnnotatedStderr {
     }
 }
 
-/// Changes the level while the log runs; a filter of the variable is replaced.
+/// Returns a callback that changes the log level at runtime, replacing any `BERTH_LOG` filter.
 pub(crate) fn level_setter() -> SetLogLevel {
     SetLogLevel::new(|level| {
         let name = match level {

@@ -1,5 +1,5 @@
-//! Containers such as traefik mount the engine's socket. A bind mount keeps the socket of the process that has ended, so a new
-//! process mounts its own in that place.
+//! Containers such as traefik mount the engine's socket. After an engine restart the bind mount still points
+//! to the old socket, so the new process remounts it.
 
 use std::fs::{self, File};
 use std::io;
@@ -14,7 +14,7 @@ use rustix::mount::{
     MountFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags, mount_remount, move_mount, open_tree, unmount,
 };
 
-/// Gives running containers the present engine socket and cluster socket.
+/// Remounts the current engine socket and cluster socket in running containers.
 pub(crate) async fn remount(socket: PathBuf) {
     let sockets = [socket.clone(), socket.with_file_name(berth_wire::cluster::SOCKET)]
         .map(|path| path.canonicalize().ok());
@@ -29,7 +29,7 @@ pub(crate) async fn remount(socket: PathBuf) {
                 continue;
             };
             let (id, mount) = (container.id.clone(), mount.clone());
-            // The thread ends in the container's mount namespace.
+            // Use a throwaway thread, because it enters the container's mount namespace and stays there.
             std::thread::spawn(move || {
                 if let Err(error) = replace(inspected.state.pid, &mount) {
                     tracing::warn!(container = id, %error, "the container has a stale socket at {}: restart it", mount.destination);

@@ -1,5 +1,5 @@
-//! The store of `berth dev`: a member by itself, a member of a cluster's store, or nothing where the host is a gateway to that. It is
-//! exchanged while engine, DNS and clients go on: its addresses stay.
+//! The store of `berth dev`: a standalone member, a cluster member, or none if the host is a gateway. It can
+//! be swapped while the engine, DNS and clients keep running, because its addresses do not change.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
@@ -28,14 +28,14 @@ use crate::daemon::inodes;
 use crate::daemon::store_directories::StoreDirectories;
 use crate::daemon::tls;
 
-/// Longest start of a member: it may have to be let in by others first.
+/// Timeout for starting a member, which may first have to be admitted by the others.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What serves HTTPS on any host of a cluster.
+/// Advice for serving HTTPS on any cluster host, appended to error messages.
 const HTTPS_PROXY_HINT: &str =
     "give those addresses and their certificates to a berth proxy in front of the plain address";
 
-/// The store of this process, and what else a cluster changes.
+/// The in-process store, and the other host state that changes with cluster membership.
 #[derive(Debug)]
 pub(crate) struct ProcessStore {
     flags: StoreFlags,
@@ -44,10 +44,10 @@ pub(crate) struct ProcessStore {
     node: Mutex<Option<Node>>,
     /// See [`StoreControl::is_data_missing`].
     is_data_missing: AtomicBool,
-    /// As they were bound first: those who use them stay.
+    /// The client addresses as first bound; reused after a role change so that clients keep working.
     addresses: StdMutex<Vec<SocketAddr>>,
     announcer: OnceLock<Arc<AnnouncerManager>>,
-    /// The cluster's own socket, and the group that may use it.
+    /// Path of the cluster socket, and the group that may use it.
     socket: (PathBuf, Option<String>),
     pages: Arc<dyn HostPages>,
     hosts_keys: watch::Sender<HostsKeys>,
@@ -74,16 +74,16 @@ impl ProcessStore {
         }
     }
 
-    /// The engine that registers at the address of this host is there.
+    /// Attaches the engine's announcer, which registers containers at this host's address.
     pub(crate) fn set_announcer(&self, announcer: &Arc<AnnouncerManager>) {
         drop(self.announcer.set(Arc::clone(announcer)));
     }
 
-    /// Starts the first store of this process.
+    /// Starts the store at process startup.
     pub(crate) async fn start(&self, role: StoreRole) -> anyhow::Result<()> {
-        // The host becomes a gateway as soon as it has looked at its store.
+        // A removed member is not started; the host becomes a gateway once it checks its store.
         let is_replaced = matches!(role, StoreRole::Member(_)) && self.was_removed();
-        // An empty store in its place would acknowledge writes that the cluster never gets.
+        // Starting with an empty store instead would acknowledge writes that never reach the cluster.
         let is_missing = matches!(role, StoreRole::Member(_)) && !Node::exists(&self.data_dir);
         self.is_data_missing.store(is_missing, Ordering::Relaxed);
         if is_missing {
@@ -94,7 +94,7 @@ impl ProcessStore {
             );
         }
         let config = self.config(role)?.filter(|_| !is_replaced && !is_missing);
-        // A gateway serves there.
+        // If no member starts, the gateway serves on these addresses.
         let plain = config::node(&self.flags, &self.data_dir, FlagStyle::Berth)?.client_listen;
         let count = plain.len();
         *self.addresses.lock().unwrap_or_else(PoisonError::into_inner) = plain;
@@ -107,7 +107,7 @@ impl ProcessStore {
         Ok(())
     }
 
-    /// URLs that lead to the store, whoever serves it.
+    /// The store's client URLs, whether a member or the gateway serves them.
     pub(crate) async fn urls(&self) -> String {
         match &*self.node.lock().await {
             Some(node) => node.client_urls().join(","),
@@ -202,7 +202,7 @@ impl ProcessStore {
     }
 }
 
-/// A member that other hosts know by its certificate.
+/// Configures a cluster member that authenticates to other hosts with mutual TLS.
 fn configure_member(
     config: &mut NodeConfig,
     settings: MemberSettings,
@@ -272,7 +272,7 @@ fn to_cluster_error(error: anyhow::Error) -> ClusterError {
 
 impl StoreControl for ProcessStore {
     fn set_role(&self, to: StoreRole) -> ClusterFuture<'_, ()> {
-        // A store starts on the thread that asks for it; the others go on.
+        // The store starts on the calling thread; `block_in_place` keeps other tasks running.
         let exchanged = tokio::task::block_in_place(|| Handle::current().block_on(self.switch_role(to)));
         Box::pin(std::future::ready(exchanged.map_err(to_cluster_error)))
     }

@@ -1,4 +1,4 @@
-//! `berth proxy`, and `etcd --proxy on`: a gateway without data in front of the members.
+//! `berth proxy` and `etcd --proxy on`: a gateway to the members that stores no keys.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -16,13 +16,13 @@ use crate::daemon::config::{self, FlagStyle};
 use crate::daemon::etcd::urls::Urls;
 use crate::daemon::tls::ListenerKind;
 
-/// What `--endpoints` is when nobody said it.
+/// The default value of `--endpoints`.
 const DEFAULT_ENDPOINT: &str = "http://127.0.0.1:2379";
 
 /// The settings of `berth proxy`.
 pub(crate) fn settings(global: &GlobalFlags, args: &ProxyArgs) -> anyhow::Result<ProxyConfig> {
     let settings = base_config(args, args.tls.settings()?, FlagStyle::Berth)?;
-    // Who names the members otherwise does not mean this one.
+    // Ignore the default endpoint if another flag specifies the members.
     let named = count_member_sources(&settings) > 0;
     let endpoints = if named && global.endpoints == DEFAULT_ENDPOINT {
         Vec::new()
@@ -36,7 +36,7 @@ pub(crate) fn settings(global: &GlobalFlags, args: &ProxyArgs) -> anyhow::Result
     })
 }
 
-/// Everything but the endpoints, and the file that is kept.
+/// Builds the gateway configuration, except for the endpoints and the state file.
 fn base_config(args: &ProxyArgs, tls: ProxyTls, names: FlagStyle) -> anyhow::Result<ProxyConfig> {
     let has_certificate = tls.clients.cert.is_some();
     let (listen, listen_tls) =
@@ -69,7 +69,7 @@ fn base_config(args: &ProxyArgs, tls: ProxyTls, names: FlagStyle) -> anyhow::Res
     })
 }
 
-/// In how many ways the members are named.
+/// Counts the configured member sources: initial cluster, SRV records and discovery URL.
 fn count_member_sources(settings: &ProxyConfig) -> usize {
     let sources = [
         !settings.initial_cluster.is_empty(),
@@ -79,7 +79,8 @@ fn count_member_sources(settings: &ProxyConfig) -> usize {
     sources.into_iter().filter(|given| *given).count()
 }
 
-/// The gateway that a store becomes which is one too many: it shows the members what it would have shown its own clients.
+/// The gateway that a store falls back to when discovery finds the cluster full. It presents its
+/// client-facing certificate to the members.
 pub(crate) fn fallback_config(node: &NodeConfig) -> anyhow::Result<ProxyConfig> {
     let defaults: ProxyArgs = ParsedFlags::default()
         .flags()
@@ -102,8 +103,8 @@ pub(crate) fn fallback_config(node: &NodeConfig) -> anyhow::Result<ProxyConfig> 
     })
 }
 
-/// TLS of a gateway with the files of a member: members are called with what its own clients are shown, or else with what members
-/// show each other. A gateway that serves http only has its certificate for the members.
+/// Derives a gateway's TLS settings from a member's. Upstream connections use the client-facing certificate,
+/// or else the peer certificate. An http-only gateway uses its certificate only upstream.
 fn gateway_tls(clients: &TlsSettings, peers: &TlsSettings, is_secure: bool) -> ProxyTls {
     let (upstream, [ca, cert, key]) = if clients.cert.is_none() && clients.trusted_ca.is_none() {
         (
@@ -128,12 +129,12 @@ fn gateway_tls(clients: &TlsSettings, peers: &TlsSettings, is_secure: bool) -> P
     }
 }
 
-/// What a gateway keeps in the directory where a member would have its data.
+/// Path of the gateway's state file in the data directory.
 pub(crate) fn state_file(data_dir: &Path) -> PathBuf {
     data_dir.join("proxy").join("cluster")
 }
 
-/// The URLs of a list; none of them may be the gateway itself.
+/// Parses the endpoint list, rejecting the gateway's own addresses.
 fn endpoints(list: &str, listen: &[SocketAddr]) -> anyhow::Result<Vec<String>> {
     let mut urls = Vec::new();
     for text in list.split(',').map(str::trim).filter(|text| !text.is_empty()) {
@@ -157,7 +158,7 @@ fn endpoints(list: &str, listen: &[SocketAddr]) -> anyhow::Result<Vec<String>> {
     Ok(urls)
 }
 
-/// Members may be asked over TLS only with a certificate, which they demand from one another.
+/// An https peer URL needs a peer certificate, because members require mutual TLS.
 fn check_peers(members: &[InitialMember], peers: &TlsSettings) -> anyhow::Result<()> {
     let mut urls = members.iter().flat_map(|member| &member.peer_urls);
     match urls.find(|url| url.starts_with("https://")) {
@@ -203,7 +204,7 @@ impl GatewayTlsFlags {
     }
 }
 
-/// Whether these words start a gateway: what the data directory was before counts before the flag, as in etcd.
+/// Whether to run as a gateway. As in etcd, the data directory's previous role overrides `--proxy`.
 pub(crate) fn is_gateway_mode(parsed: &ParsedFlags, data_dir: &Path) -> bool {
     let on = matches!(parsed.get("proxy"), Some("on" | "readonly"));
     (on || data_dir.join("proxy").is_dir()) && !data_dir.join("member").exists()

@@ -1,4 +1,4 @@
-//! The composition root: starts store, engine and announcer, and ends them in the right order.
+//! The composition root: starts the store, engine and announcer, and shuts them down in the right order.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -94,13 +94,13 @@ pub(crate) async fn store(args: StoreArgs) -> anyhow::Result<()> {
     }
     let settings = config.tls.client.clone();
     let gateway = may_forward.then(|| proxy::fallback_config(&config)).transpose()?;
-    // What the directory was before it stays.
+    // A data directory keeps its previous role, member or gateway.
     let was_gateway = proxy::state_file(&args.data_dir).exists() && !args.data_dir.join("member").exists();
     let node = match gateway {
         Some(gateway) if was_gateway => return run_gateway(shutdown, gateway).await,
         gateway => match (start_node(&mut shutdown, config).await, gateway) {
             (Err(error), Some(gateway)) if is_discovery_full(&error) => {
-                tracing::warn!("{error:#}: going on as a gateway to it (--discovery-fallback proxy)");
+                tracing::warn!("{error:#}: continuing as a gateway to it (--discovery-fallback proxy)");
                 return run_gateway(shutdown, gateway).await;
             }
             (started, _) => started?,
@@ -126,7 +126,7 @@ pub(crate) async fn store(args: StoreArgs) -> anyhow::Result<()> {
 pub(crate) async fn engine(global: &GlobalFlags, args: EngineArgs) -> anyhow::Result<()> {
     let mut shutdown = init_process(args.until_stdin_ends)?;
     require_root()?;
-    // Who names the members as for a client means the same.
+    // An explicit `--endpoints` is accepted in place of `--store`.
     let named = Some(global.endpoints.as_str()).filter(|_| global.endpoints_typed);
     let store = args
         .store
@@ -171,7 +171,7 @@ fn init_process(until_stdin_ends: bool) -> anyhow::Result<Shutdown> {
     Shutdown::new(until_stdin_ends)
 }
 
-/// Runs a member of a store, to its end. The log is there already.
+/// Runs a store member until shutdown. Logging must already be initialized.
 pub(crate) fn member(config: NodeConfig) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {
@@ -202,7 +202,7 @@ pub(crate) async fn ambassador(store: EtcdClient, args: &AmbassadorArgs) -> anyh
     Ok(())
 }
 
-/// Runs a gateway, to its end. The log is there already.
+/// Runs a gateway until shutdown. Logging must already be initialized.
 pub(crate) fn gateway(config: ProxyConfig) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {
@@ -212,7 +212,7 @@ pub(crate) fn gateway(config: ProxyConfig) -> anyhow::Result<()> {
     })
 }
 
-/// A failure of a start in the words of who called etcd.
+/// Rewrites a startup error to use etcd's flag names.
 fn with_etcd_flag_names(error: anyhow::Error) -> anyhow::Error {
     match error.downcast::<NodeError>() {
         Ok(error) => error.with_etcd_flag_names().into(),
@@ -230,7 +230,7 @@ async fn run_gateway(mut shutdown: Shutdown, config: ProxyConfig) -> anyhow::Res
     Ok(())
 }
 
-/// Each watcher, client and container costs a descriptor; the default of 1024 is for programs of another kind.
+/// Raises the open-file limit. Each watcher, client and container uses a descriptor, so the default of 1024 is too low.
 fn raise_file_limit() {
     let raised = getrlimit(Resource::RLIMIT_NOFILE).and_then(|(soft, hard)| {
         if soft < hard {
@@ -240,18 +240,18 @@ fn raise_file_limit() {
         }
     });
     if let Err(error) = raised {
-        tracing::warn!(%error, "the limit of open files was not raised");
+        tracing::warn!(%error, "cannot raise the open-file limit");
     }
 }
 
 fn require_root() -> anyhow::Result<()> {
     if !nix::unistd::geteuid().is_root() {
-        bail!("the engine makes namespaces, mounts and networks: run it as root");
+        bail!("the engine creates namespaces, mounts and networks: run it as root");
     }
     Ok(())
 }
 
-/// Whether a member did not start because the directory of `--discovery` has as many as it wants.
+/// Whether startup failed because the `--discovery` cluster is already full.
 pub(crate) fn is_discovery_full(error: &anyhow::Error) -> bool {
     matches!(
         error.downcast_ref(),
@@ -275,13 +275,13 @@ fn local_store_client(node: &Node, settings: &TlsSettings) -> anyhow::Result<Etc
     Ok(EtcdClient::from_list(&node.client_urls().join(","))?.with_tls(tls))
 }
 
-/// An engine and what keeps its keys.
+/// A running engine and its announcer.
 struct RunningEngine {
     daemon: Daemon,
     announcer: Option<Arc<AnnouncerManager>>,
 }
 
-/// Starts an engine, and registers its containers in a store: that of this process, which may be a cluster's, or another one.
+/// Starts an engine and registers its containers in a store, either in-process (possibly clustered) or external.
 async fn start_engine(
     shutdown: &mut Shutdown,
     api: ApiConfig,
@@ -332,22 +332,22 @@ async fn start_engine(
     Ok(RunningEngine { daemon, announcer })
 }
 
-/// Whether the containers end with the engine.
+/// Whether to stop the containers when the engine shuts down.
 async fn stops_containers(flags: &EngineFlags) -> anyhow::Result<bool> {
     Ok(flags.stop_containers || tokio::task::spawn_blocking(systemd::is_host_shutting_down).await?)
 }
 
 impl RunningEngine {
-    /// Waits for a request to end, or for a reason: an engine that nobody can talk to any more.
+    /// Waits for a shutdown request, or fails if the API front-end process exits.
     async fn wait_for_shutdown(&self, shutdown: &mut Shutdown) -> anyhow::Result<()> {
         tokio::select! {
             () = shutdown.requested() => Ok(()),
-            () = self.daemon.front_exited() => Err(anyhow::anyhow!("the process that clients talk to has ended")),
+            () = self.daemon.front_exited() => Err(anyhow::anyhow!("the API front-end process has exited")),
         }
     }
 
-    /// The keys of containers that are about to end go first: nobody should be sent there. Those of containers that run on
-    /// stay, for the next engine to renew.
+    /// Shuts down the engine. Containers that will stop are deregistered first, so that no traffic is sent to
+    /// them. Containers that keep running stay registered for the next engine to renew.
     async fn stop(self, stops: bool) -> anyhow::Result<()> {
         let (mode, keys_at_shutdown) = if stops {
             (ShutdownMode::StopAndTeardown, KeysAtShutdown::Delete)
@@ -357,11 +357,11 @@ impl RunningEngine {
         if let Some(announcer) = self.announcer {
             announcer.stop(keys_at_shutdown).await;
         }
-        self.daemon.shutdown(mode).await.context("ending the engine")
+        self.daemon.shutdown(mode).await.context("stopping the engine")
     }
 }
 
-/// Requests to end, by signal or by the end of standard input.
+/// Tracks shutdown requests, from a signal or EOF on standard input.
 struct Shutdown {
     signals: StopSignals,
     stdin: Option<JoinHandle<()>>,
@@ -378,7 +378,7 @@ impl Shutdown {
         })
     }
 
-    /// Carries on with `work` to its end. A first request to end is kept for later, a second one ends the process at once.
+    /// Runs `work` to completion. The first shutdown signal is deferred; a second exits the process immediately.
     async fn defer_during<T>(&mut self, work: impl Future<Output = T>) -> T {
         let mut work = std::pin::pin!(work);
         loop {
@@ -386,28 +386,28 @@ impl Shutdown {
                 done = &mut work => return done,
                 signal = self.signals.next() => {
                     if std::mem::replace(&mut self.requested, true) {
-                        tracing::warn!(signal, "ending at once");
+                        tracing::warn!(signal, "exiting immediately");
                         std::process::exit(i32::from(INTERRUPTED));
                     }
-                    tracing::info!(signal, "ending; once more ends at once");
+                    tracing::info!(signal, "shutting down; signal again to exit immediately");
                 }
             }
         }
     }
 
-    /// Waits for a store's start, or a gateway's, which may wait for other members as long as they do not come. A request gives it
-    /// up: whatever was begun can be cut off at any point, as by a loss of power.
+    /// Awaits store or gateway startup, which may wait indefinitely for other members. A signal exits
+    /// immediately; startup is crash-safe at any point.
     async fn interruptible<T>(&mut self, work: impl Future<Output = T>) -> T {
         tokio::select! {
             done = work => done,
             signal = self.signals.next() => {
-                tracing::info!(signal, "ending before the start was done");
+                tracing::info!(signal, "exiting before startup completed");
                 std::process::exit(0)
             }
         }
     }
 
-    /// Waits for a request to end.
+    /// Waits for a shutdown request.
     async fn requested(&mut self) {
         if self.requested {
             return;
@@ -420,11 +420,11 @@ impl Shutdown {
             },
         };
         self.requested = true;
-        tracing::info!(reason, "ending");
+        tracing::info!(reason, "shutting down");
     }
 }
 
-/// Returns when standard input ends.
+/// Resolves on EOF on standard input.
 async fn stdin_eof() {
     let mut stdin = tokio::io::stdin();
     let mut sink = [0; 256];

@@ -2,9 +2,9 @@
 //!
 //! | directory | holds |
 //! |---|---|
-//! | `store` | the data of the store that runs, or of a gateway's own store |
+//! | `store` | the running store's data, or a gateway host's standalone data |
 //! | `store.before-join` | the host's own data, while `store` is a member of a cluster |
-//! | `store.is-member` | an empty file that says so; older versions could leave a `store.before-join` behind without that |
+//! | `store.is-member` | an empty marker file for that state; older versions could leave a `store.before-join` behind without it |
 //! | `store.left-N` | data that no store uses any more; only an operator removes it |
 
 use std::fs::{self, File};
@@ -65,10 +65,10 @@ impl StoreDirectories {
         self.retire_saved()
     }
 
-    /// The saved data will not be restored: the host goes on with the data that it has now.
+    /// Sets the saved pre-join data aside permanently; the host keeps its current data.
     pub(super) fn retire_saved(&self) -> anyhow::Result<()> {
         self.put_aside(&self.saved)?;
-        // Without the saved data it means nothing.
+        // The marker has no effect without the saved data, so errors are ignored.
         drop(fs::remove_file(&self.marker));
         Ok(())
     }

@@ -1,5 +1,4 @@
-//! The service manager that started this process, systemd: it is told that the process is ready (`Type=notify`), and asked
-//! whether the host is going down.
+//! systemd integration: readiness notification (`Type=notify`) and host shutdown detection.
 
 use std::io;
 use std::os::linux::net::SocketAddrExt;
@@ -8,30 +7,30 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// The variable with the manager's socket; without it nobody waits.
+/// Environment variable with systemd's notification socket; unset if no notification is expected.
 const NOTIFY_SOCKET_ENV_VAR: &str = "NOTIFY_SOCKET";
 
-/// Is there where systemd runs.
+/// Exists if the host is running systemd.
 const SYSTEMD_RUN_DIR: &str = "/run/systemd/system";
 
-/// Longest wait for its answer, in seconds.
+/// Timeout for `systemctl`, in seconds.
 const SYSTEMCTL_TIMEOUT_SECS: &str = "5";
 
-/// Says that this process is ready. A manager that cannot be reached is told of in the log: it may end the process.
+/// Sends `READY=1` to systemd. A failure is logged, because systemd may then kill the process.
 pub(crate) fn notify_ready() {
     let Some(path) = std::env::var_os(NOTIFY_SOCKET_ENV_VAR).filter(|path| !path.is_empty()) else {
         return;
     };
     if let Err(error) = send(path.as_bytes(), b"READY=1\n") {
-        tracing::warn!(%error, socket = %path.to_string_lossy(), "the service manager was not told");
+        tracing::warn!(%error, socket = %path.to_string_lossy(), "cannot notify the service manager");
     }
 }
 
-/// How an init system other than systemd announces a shutdown.
+/// Marker file with which an init system other than systemd signals a host shutdown.
 const SHUTDOWN_MARKER: &str = "/run/berth-shutdown";
 
-/// Whether the host is going down, or starts again: then nothing that runs on would be left, and containers are to be stopped
-/// in time.
+/// Whether the host is shutting down or rebooting. Containers would not survive that, so they must be stopped
+/// gracefully first.
 pub(crate) fn is_host_shutting_down() -> bool {
     if Path::new(SHUTDOWN_MARKER).exists() {
         return true;

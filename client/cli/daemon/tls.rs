@@ -1,4 +1,4 @@
-//! From flags to TLS: of a store's ports, of the engine's way to a store, and of the commands.
+//! Builds TLS settings from flags: for a store's listeners, the engine's store connection, and client commands.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -10,17 +10,17 @@ use berth_sdk::{ClientTls, TlsFiles, TlsFilesError};
 use crate::args::{ApiTls, ProtocolFlags, StoreTlsFlags, TlsFlags};
 use crate::cert;
 
-/// Below the data directory, as etcd has it: what a store made for itself.
+/// Subdirectory of the data directory for self-signed certificates, as in etcd.
 const FIXTURES: &str = "fixtures";
 
-/// What was said about one kind of port, with the flags of `etcd` or of `berth store`.
+/// The TLS flags for the client or the peer listener, from `etcd` or `berth store`.
 #[derive(Debug, Default)]
 pub(crate) struct PortTlsFlags {
     pub(crate) cert: Option<PathBuf>,
     pub(crate) key: Option<PathBuf>,
     pub(crate) trusted_ca: Option<PathBuf>,
     pub(crate) require_client_cert: bool,
-    /// The old name of both.
+    /// The legacy `--ca-file`, which sets the trusted CA and requires client certificates.
     pub(crate) ca: Option<PathBuf>,
     pub(crate) crl: Option<PathBuf>,
     pub(crate) allowed_cn: Vec<String>,
@@ -31,13 +31,13 @@ pub(crate) struct PortTlsFlags {
 }
 
 impl ProtocolFlags {
-    /// What is spoken; the error names the flag.
+    /// Parses the TLS versions and cipher suites; an error names the flag.
     pub(crate) fn read(&self) -> Result<TlsProtocol, TlsError> {
         TlsProtocol::new(&self.cipher_suites, &self.tls_min_version, &self.tls_max_version)
     }
 }
 
-/// The kinds of ports; their flags differ by what is in front.
+/// Client or peer listener; their TLS flags differ only by prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ListenerKind {
     Clients,
@@ -66,7 +66,7 @@ impl PortTlsFlags {
         self.cert.is_some() || self.auto
     }
 
-    /// The settings of the port. Files that a store makes for itself are not made yet.
+    /// Builds the listener's TLS settings. Does not generate self-signed certificates yet.
     pub(crate) fn settings(self, kind: ListenerKind, data_dir: &Path) -> Result<TlsSettings, String> {
         let flag_prefix = kind.flag_prefix();
         if self.ca.is_some() && self.trusted_ca.is_some() {
@@ -114,7 +114,7 @@ impl PortTlsFlags {
 }
 
 impl TlsFlags {
-    /// What was said about the port for clients, and about that for members.
+    /// Splits the TLS flags into those for the client listener and the peer listener.
     pub(crate) fn client_and_peer(&self) -> Result<(PortTlsFlags, PortTlsFlags), TlsError> {
         let flags = self.clone();
         let protocol = flags.protocol.read()?;
@@ -148,7 +148,7 @@ impl TlsFlags {
     }
 }
 
-/// Makes the certificates that the store is to make for itself, for the hosts that it is called by.
+/// Generates the auto-TLS self-signed certificates for the store's listen and advertised hosts.
 pub(crate) fn generate_self_signed(config: &NodeConfig) -> anyhow::Result<()> {
     let NodeTls {
         client_listen,
@@ -198,7 +198,7 @@ fn host(url: &str) -> Option<String> {
     (!host.is_empty()).then(|| host.to_owned())
 }
 
-/// The engine's way to a store.
+/// TLS settings for the engine's connection to the store.
 pub(crate) fn for_engine(flags: &StoreTlsFlags) -> anyhow::Result<Option<ClientTls>> {
     let files = TlsFiles {
         ca: flags.store_ca_file.clone(),
@@ -214,13 +214,13 @@ pub(crate) fn for_engine(flags: &StoreTlsFlags) -> anyhow::Result<Option<ClientT
 }
 
 impl ApiTls {
-    /// A file that was named, or the one of that name in the directory.
+    /// The explicitly given file, or the default file name in `--tlscertpath`.
     fn file(&self, named: &Option<PathBuf>, default: &str) -> Option<PathBuf> {
         let in_directory = || Some(self.tlscertpath.as_ref()?.join(default));
         named.clone().or_else(in_directory)
     }
 
-    /// The files of an engine's TCP ports: all of them are needed.
+    /// TLS files for the engine's TCP listeners; CA, certificate and key are all required.
     pub(crate) fn for_server(&self, crl: Option<PathBuf>) -> anyhow::Result<berth_docker_api::TlsFiles> {
         let need = |named: &Option<PathBuf>, flag: &str, default: &str| {
             let file = self.file(named, default);
@@ -236,7 +236,7 @@ impl ApiTls {
         })
     }
 
-    /// The way of a client to an engine; nothing where no TLS is wanted.
+    /// TLS settings for connecting to an engine; `None` without `--tlsverify`.
     pub(crate) fn for_client(&self) -> Result<Option<ClientTls>, TlsFilesError> {
         if !self.tlsverify {
             return Ok(None);
@@ -251,8 +251,9 @@ impl ApiTls {
     }
 }
 
-/// The way of a process to its own store. What answers at an address that this process listens on is itself, so that nothing
-/// has to be checked; where clients have to show a certificate, the store's own one has to be one for clients, too.
+/// TLS settings for connecting to the in-process store. Verification is skipped because this process owns the
+/// address. If client certificates are required, the store's certificate must also be valid for client
+/// authentication.
 pub(crate) fn for_local_store(settings: &TlsSettings) -> anyhow::Result<Option<ClientTls>> {
     if settings.cert.is_none() {
         return Ok(None);

@@ -1,4 +1,4 @@
-//! From `--userns-remap` and `--userns-range` to the users of containers.
+//! Builds the containers' user namespace ID map from `--userns-remap` or `--userns-range`.
 
 use std::fs::File;
 use std::io::Read;
@@ -10,24 +10,24 @@ use nix::unistd::{Gid, Group, Uid, User};
 
 use crate::args::EngineFlags;
 
-/// Whose range is taken for `--userns-remap default`; Docker's. Docker makes this user where there is none and writes a
-/// range for it; this program changes no table of users and says what is missing.
+/// The user for `--userns-remap default`, as in Docker. Docker creates this user and its ranges if missing;
+/// Berth never modifies the user database and reports an error instead.
 const DEFAULT_USER: &str = "dockremap";
 
-/// The tables of ranges.
+/// The subordinate ID files.
 const SUBUID: &str = "/etc/subuid";
 const SUBGID: &str = "/etc/subgid";
 
-/// The most that is read of a table, in bytes: a longer one is no table of a host.
+/// Maximum size of `/etc/subuid` or `/etc/subgid` in bytes; real files are far smaller.
 const MAX_SUBID_FILE_BYTES: u64 = 4 * 1024 * 1024;
 
-/// A name or a number, and what is known of it.
+/// A user or group, with its name and ID where known.
 struct Owner {
     name: Option<String>,
     id: Option<u32>,
 }
 
-/// The users of containers, if they are to be others than the host's.
+/// The containers' UID and GID map; `None` without user namespace remapping.
 pub(crate) fn id_map(flags: &EngineFlags) -> anyhow::Result<Option<IdMap>> {
     if let Some(text) = flags.userns_range.as_deref().filter(|text| !text.is_empty()) {
         let range = range(text).map_err(|reason| anyhow::anyhow!("--userns-range {text:?}: {reason}"))?;
@@ -44,7 +44,7 @@ pub(crate) fn id_map(flags: &EngineFlags) -> anyhow::Result<Option<IdMap>> {
     }
 }
 
-/// `FIRST+COUNT`
+/// Parses an ID range of the form `FIRST+COUNT`.
 fn range(text: &str) -> Result<IdRange, &'static str> {
     let (first, count) = text.split_once('+').ok_or("it must be FIRST+COUNT")?;
     let number = |text: &str| {
@@ -55,7 +55,7 @@ fn range(text: &str) -> Result<IdRange, &'static str> {
     IdRange::new(first, count)
 }
 
-/// `default`, `USER`, `USER:GROUP`, each by name or number.
+/// Looks up the ranges for `default`, `USER` or `USER:GROUP`, each by name or ID.
 fn id_map_for_owner(text: &str) -> anyhow::Result<IdMap> {
     let text = if text == "default" { DEFAULT_USER } else { text };
     let (user, group) = match text.split_once(':') {
@@ -67,7 +67,7 @@ fn id_map_for_owner(text: &str) -> anyhow::Result<IdMap> {
     Ok(IdMap {
         users: read_subid_range(SUBUID, &[&user])?,
         groups: match &group {
-            // Its own line goes before that of the user.
+            // The group's entry takes precedence over the user's.
             Some(group) => read_subid_range(SUBGID, &[group, &user])?,
             None => read_subid_range(SUBGID, &[&user])?,
         },
@@ -81,10 +81,10 @@ fn find_user(text: &str) -> anyhow::Result<Owner> {
         None => User::from_name(text),
     };
     let found = found.ok().flatten();
-    // A range may well be there for a number that has no name.
+    // A numeric ID can have a range without having a user entry.
     if found.is_none() && id.is_none() {
         bail!(
-            "there is no user {text:?}; make it and give it ranges in {SUBUID} and {SUBGID}, or say --userns-range"
+            "there is no user {text:?}; create it and give it ranges in {SUBUID} and {SUBGID}, or use --userns-range"
         );
     }
     Ok(Owner {
@@ -109,7 +109,7 @@ fn find_group(text: &str) -> anyhow::Result<Owner> {
     })
 }
 
-/// The range of the first owner that has one; what is said without is about the last.
+/// Returns the range of the first owner that has one; otherwise the error refers to the last owner.
 fn read_subid_range(path: &str, owners: &[&Owner]) -> anyhow::Result<IdRange> {
     let text = read(Path::new(path))?;
     let mut missing = None;
@@ -123,7 +123,7 @@ fn read_subid_range(path: &str, owners: &[&Owner]) -> anyhow::Result<IdRange> {
     match missing {
         Some(error) => Err(error)
             .with_context(|| format!("{path}: a line OWNER:FIRST:COUNT with at least 65536 ids is needed")),
-        None => bail!("{path}: nobody was looked for"),
+        None => bail!("{path}: no owner to look up"),
     }
 }
 
@@ -159,7 +159,7 @@ mod tests {
         ] {
             assert_eq!(check(bad), "it must be FIRST+COUNT", "{bad}");
         }
-        assert_eq!(check("0+65536"), "it begins with root of the host");
+        assert_eq!(check("0+65536"), "it includes the host's root id");
         assert_eq!(check("1+65535"), "it has fewer than 65536 ids");
     }
 

@@ -1,4 +1,4 @@
-//! The demo's own store and engine: where they live, how they start, how they end.
+//! The demo's private store and engine: their paths, startup and shutdown.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -15,16 +15,16 @@ use tokio::time::sleep;
 use super::janitor::{JANITOR_SUBCOMMAND, READY};
 use crate::daemon::config;
 
-/// Longest time from the start of a server to its ready line: the first start of an engine makes the built-in image.
+/// Timeout for a server's ready line; an engine's first start has to create the built-in image.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Longest time from a request to end to the end: containers may take ten seconds each, all at once.
+/// Shutdown timeout; containers stop in parallel and may take ten seconds each.
 const STOP_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// How often a condition is looked at.
+/// Poll interval while waiting for a condition.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The names of everything on the host, so that no two engines meet.
+/// Unique names for the demo's host resources, to avoid conflicts with other engines.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct ResourceNames {
     pub(super) directory: PathBuf,
@@ -43,7 +43,7 @@ impl ResourceNames {
         self.directory.join("berth.sock")
     }
 
-    /// The command line of the engine. It ends with its standard input and takes everything with it.
+    /// The engine's command line. The engine tears everything down and exits when its stdin closes.
     pub(super) fn engine(&self, executable: &Path) -> Command {
         let mut command = Command::new(executable);
         command
@@ -59,14 +59,14 @@ impl ResourceNames {
             .args(["--table", &self.table])
             .args(["--cgroup-parent", &self.cgroup_parent])
             .args(["--stop-containers", "--until-stdin-ends"])
-            // The usual port is for the person's own berth.
+            // Leave the default DNS port free for the user's own berth.
             .args(["--listen-dns", ""]);
         isolate(&mut command);
         command
     }
 }
 
-/// Settings of the person's other berth must not reach this one; Ctrl-C reaches only the demo itself.
+/// Clears the user's `BERTH_` variables, and uses a new process group so that Ctrl-C reaches only the demo itself.
 pub(super) fn isolate(command: &mut Command) {
     use std::os::unix::process::CommandExt;
     for (name, _) in std::env::vars_os() {
@@ -77,15 +77,15 @@ pub(super) fn isolate(command: &mut Command) {
     command.process_group(0);
 }
 
-/// A server of the demo. Its standard input is held open for as long as it should live.
+/// A demo server process, which runs as long as its stdin is held open.
 #[derive(Debug)]
 struct Server {
     process: Child,
-    /// Closed by the end of this process at the latest, whatever ends it.
+    /// Closed when this process exits, however that happens.
     stdin: Option<ChildStdin>,
 }
 
-/// Everything that the demo has started.
+/// The processes and resources of a running demo.
 #[derive(Debug)]
 pub(crate) struct DemoEnvironment {
     names: ResourceNames,
@@ -93,14 +93,14 @@ pub(crate) struct DemoEnvironment {
     ttl: u64,
     store: Option<Server>,
     engine: Option<Server>,
-    /// Bridge, table and cgroups may be there: an engine was started and has not ended cleanly.
+    /// An engine was started and has not exited cleanly, so its bridge, nftables table and cgroups may still exist.
     dirty: bool,
     janitor: Child,
     store_address: String,
 }
 
 impl DemoEnvironment {
-    /// Starts the janitor, which makes the directory.
+    /// Starts the janitor process, which creates the demo directory.
     pub(super) fn create(ttl: u64) -> anyhow::Result<Self> {
         let id = std::process::id();
         let directory = std::env::temp_dir().join(format!("berth-demo-{id}"));
@@ -126,7 +126,7 @@ impl DemoEnvironment {
         let mut ready_line = vec![0; READY.len()];
         let mut output = janitor.stdout.take().context("the janitor has no output")?;
         let read_result = output.read_exact(&mut ready_line);
-        read_result.with_context(|| format!("{} was not made", names.directory.display()))?;
+        read_result.with_context(|| format!("{} was not created", names.directory.display()))?;
         Ok(Self {
             names,
             executable,
@@ -188,7 +188,7 @@ impl DemoEnvironment {
         Ok(())
     }
 
-    /// Starts the engine, also again after a kill.
+    /// Starts the engine, or restarts it after a kill.
     pub(super) async fn start_engine(&mut self) -> anyhow::Result<()> {
         let mut command = self.names.engine(&self.executable);
         command
@@ -202,8 +202,8 @@ impl DemoEnvironment {
         ready.map(drop)
     }
 
-    /// Starts a server that does nothing before the janitor knows its process id. One that the janitor does not wait for
-    /// would make its directory again after the janitor has removed it.
+    /// Spawns a server that blocks until the janitor has its PID. A server unknown to the janitor could
+    /// recreate its directory after cleanup.
     fn spawn(&mut self, command: &Command, name: &str) -> anyhow::Result<Server> {
         let log = File::options().create(true).append(true).open(self.log(name))?;
         let mut waiting = Command::new("/bin/sh");
@@ -225,7 +225,7 @@ impl DemoEnvironment {
         })
     }
 
-    /// Waits for the ready line in the log after its first `from` bytes and returns the word after `field`.
+    /// Waits for the ready line in the log, from byte offset `from`, and returns the value of `field`.
     async fn ready(&self, server: &mut Server, name: &str, field: &str, from: u64) -> anyhow::Result<String> {
         let deadline = Instant::now() + START_TIMEOUT;
         let from = usize::try_from(from)?;
@@ -236,7 +236,7 @@ impl DemoEnvironment {
                 return Ok(value);
             }
             if let Some(status) = server.process.try_wait()? {
-                bail!("the {name} ended with {status} before it was ready");
+                bail!("the {name} exited with {status} before it was ready");
             }
             if Instant::now() > deadline {
                 bail!("the {name} was not ready within {} s", START_TIMEOUT.as_secs());
@@ -250,7 +250,7 @@ impl DemoEnvironment {
         self.engine.as_ref().map(|server| server.process.id())
     }
 
-    /// SIGKILL, to the engine alone.
+    /// Sends SIGKILL to the engine process only.
     pub(super) fn kill_engine(&mut self) -> anyhow::Result<()> {
         if let Some(mut server) = self.engine.take() {
             server.process.kill()?;
@@ -259,15 +259,15 @@ impl DemoEnvironment {
         Ok(())
     }
 
-    /// The janitor's standard input is its only source of news.
+    /// Writes a line to the janitor's stdin, its only input.
     fn send_to_janitor(&mut self, line: &str) -> anyhow::Result<()> {
-        // A line is far smaller than the buffer of a pipe: this never waits.
+        // A line is far smaller than the pipe buffer, so this never blocks.
         let pipe = self.janitor.stdin.as_mut().context("the janitor is gone")?;
         pipe.write_all(format!("{line}\n").as_bytes())
             .context("the janitor is gone")
     }
 
-    /// Ends everything and waits until nothing is left.
+    /// Stops the servers and waits for cleanup to finish.
     pub(super) async fn shut_down(&mut self) -> anyhow::Result<()> {
         if let Some(server) = self.engine.take()
             && stop_server(server).await
@@ -282,7 +282,7 @@ impl DemoEnvironment {
         }
         drop(self.janitor.stdin.take());
         let exited = wait_for_exit(&mut self.janitor, super::janitor::CLEANUP_TIMEOUT).await?;
-        let status = exited.context("the janitor takes too long")?;
+        let status = exited.context("timed out waiting for the janitor")?;
         if !status.success() {
             bail!("not everything could be removed");
         }
@@ -290,7 +290,7 @@ impl DemoEnvironment {
     }
 }
 
-/// Ends a server by the end of its standard input; says whether it ended as it should.
+/// Stops a server by closing its stdin; returns whether it exited cleanly.
 async fn stop_server(mut server: Server) -> bool {
     drop(server.stdin.take());
     match wait_for_exit(&mut server.process, STOP_TIMEOUT).await {
@@ -304,7 +304,7 @@ async fn stop_server(mut server: Server) -> bool {
     }
 }
 
-/// Waits for the end of a process, `None` after the limit.
+/// Waits for a process to exit; returns `None` on timeout.
 async fn wait_for_exit(process: &mut Child, limit: Duration) -> io::Result<Option<ExitStatus>> {
     let deadline = Instant::now() + limit;
     loop {
@@ -341,7 +341,7 @@ fn free_subnet(routes: &str, seed: u32) -> Option<String> {
             let mask = number(fields.nth(5)?)?;
             Some((destination, mask))
         })
-        // The default route overlaps everything and hinders nothing.
+        // Ignore the default route: it overlaps every subnet but is not a conflict.
         .filter(|(_, mask)| *mask != 0)
         .collect();
     (0..CANDIDATES)

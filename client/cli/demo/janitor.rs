@@ -1,8 +1,8 @@
-//! The process that outlives the demo and takes away what is left of it.
+//! The janitor: a process that outlives the demo and cleans up after it.
 //!
-//! It makes the demo's directory, so that nothing is there before somebody can remove it. Its standard input tells it the process
-//! ids of store and engine, and at last `clean` if the engine has taken its things away itself. The input ends when the demo
-//! does, however it ends.
+//! The janitor creates the demo's directory itself, so the directory never exists without a process to remove
+//! it. It reads the store's and engine's PIDs from stdin, followed by `clean` if the engine tore down its own
+//! resources. Stdin reaches EOF however the demo exits.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -22,16 +22,16 @@ use super::environment::{POLL_INTERVAL, ResourceNames};
 use crate::daemon::config;
 use crate::terminal::report;
 
-/// The hidden command.
+/// The hidden subcommand that runs the janitor.
 pub(crate) const JANITOR_SUBCOMMAND: &str = "__janitor";
 
-/// What it says when the directory is there.
+/// Written to stdout once the demo directory exists.
 pub(super) const READY: &[u8] = b"ready\n";
 
-/// Longest time for everything.
+/// Timeout for the whole cleanup.
 pub(super) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Longest wait for the end of store and engine, which have lost their standard input too.
+/// How long to wait for the store and engine to exit after their stdin closes.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(45);
 
 pub(crate) fn run() -> ! {
@@ -45,7 +45,7 @@ pub(crate) fn run() -> ! {
 }
 
 fn wait_and_clean_up(names: Option<OsString>) -> anyhow::Result<()> {
-    // Only the end of the demo counts.
+    // Block termination signals: only the demo's exit should trigger cleanup.
     let mut signals = SigSet::empty();
     for signal in [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP, Signal::SIGQUIT] {
         signals.add(signal);
@@ -57,7 +57,7 @@ fn wait_and_clean_up(names: Option<OsString>) -> anyhow::Result<()> {
         .mode(0o700)
         .create(&names.directory)
         .with_context(|| names.directory.display().to_string())?;
-    // A demo that has ended meanwhile does not read it.
+    // The write fails if the demo has already exited.
     let _ = std::io::stdout().write_all(READY);
     let mut input = String::new();
     std::io::stdin().lock().read_to_string(&mut input)?;
@@ -71,7 +71,7 @@ fn wait_and_clean_up(names: Option<OsString>) -> anyhow::Result<()> {
     remove(&names.directory, deadline)
 }
 
-/// The last process of each name.
+/// The most recently reported PID for each process name.
 fn latest_pids(input: &str) -> Vec<i32> {
     let named: BTreeMap<&str, i32> = input
         .lines()
@@ -81,12 +81,12 @@ fn latest_pids(input: &str) -> Vec<i32> {
     named.into_values().collect()
 }
 
-/// Waits for a process that is about to end by itself, and ends it when it does not.
+/// Waits for a process to exit, and kills it on timeout.
 fn wait_or_kill(pid: i32) {
     let deadline = Instant::now() + EXIT_TIMEOUT;
     while Path::new(&format!("/proc/{pid}")).exists() && !is_zombie(pid) {
         if Instant::now() > deadline {
-            // It may have ended just now.
+            // The process may have just exited.
             let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
             return;
         }
@@ -94,14 +94,14 @@ fn wait_or_kill(pid: i32) {
     }
 }
 
-/// Whether a process has ended and only its parent has not asked yet.
+/// Whether a process has exited but has not been reaped.
 fn is_zombie(pid: i32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit_once(')')
         .is_some_and(|(_, rest)| rest.trim_start().starts_with('Z'))
 }
 
-/// Starts the engine once more: it adopts what runs, sees the end of its standard input, and takes everything down.
+/// Restarts the engine, which adopts running containers, sees EOF on stdin, and tears everything down.
 fn teardown(names: &ResourceNames, deadline: Instant) -> anyhow::Result<()> {
     let executable = config::executable()?;
     loop {
@@ -116,7 +116,7 @@ fn teardown(names: &ResourceNames, deadline: Instant) -> anyhow::Result<()> {
             return Ok(());
         }
         if Instant::now() > deadline {
-            bail!("the engine that should take everything down ended with {status}");
+            bail!("the cleanup engine exited with {status}");
         }
         sleep(POLL_INTERVAL);
     }

@@ -1,4 +1,4 @@
-//! What the demo shows, step by step. Every answer is checked; the first wrong one ends it.
+//! The demo's steps. Every response is checked, and the first unexpected one aborts the demo.
 
 use std::time::{Duration, Instant};
 
@@ -13,22 +13,22 @@ use tokio::time::sleep;
 use super::environment::{DemoEnvironment, POLL_INTERVAL};
 use super::show;
 
-/// The container, the image, and the port that its process listens on.
+/// The demo container's name, image and listening port.
 const NAME: &str = "hello";
 const IMAGE: &str = "berth/hello";
 const PORT: &str = "80/tcp";
 
-/// Where its key is.
+/// The demo container's service directory and registration key.
 const SERVICE: &str = "/services/hello";
 const KEY: &str = "/services/hello/80-tcp";
 
-/// Longest wait for something that should happen at once.
+/// Timeout for steps that should complete almost immediately.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What expiry may add to a TTL on a busy machine.
+/// Extra time allowed for TTL expiry on a busy machine.
 const EXPIRY_MARGIN: Duration = Duration::from_secs(5);
 
-/// Longest wait for an HTTP answer of the container.
+/// Timeout for an HTTP response from the container.
 const HTTP_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) async fn run(demo: &mut DemoEnvironment, keep: bool) -> anyhow::Result<()> {
@@ -85,7 +85,7 @@ pub(super) async fn run(demo: &mut DemoEnvironment, keep: bool) -> anyhow::Resul
     Ok(())
 }
 
-/// A key by hand.
+/// Writes a key and reads it back.
 async fn write_and_read_key(demo: &DemoEnvironment, store: &EtcdClient) -> anyhow::Result<()> {
     let url = format!("{}/v2/keys/message", demo.store_url());
     show::command(&["curl", "-s", "-X", "PUT", &url, "-d", "value=Hello"])?;
@@ -136,7 +136,7 @@ async fn create(demo: &DemoEnvironment, engine: &EngineClient) -> anyhow::Result
     Ok(())
 }
 
-/// start, restart or stop.
+/// Starts, restarts or stops the container, depending on `verb`.
 async fn container_action(demo: &DemoEnvironment, engine: &EngineClient, verb: &str) -> anyhow::Result<()> {
     let socket = demo.socket();
     show::command(&[
@@ -156,7 +156,7 @@ async fn container_action(demo: &DemoEnvironment, engine: &EngineClient, verb: &
     Ok(())
 }
 
-/// Looks the service up until the key is that of the running container; it must not be `old`. Returns `ip:port`.
+/// Waits until the service key holds the running container's address, which must differ from `old`. Returns `ip:port`.
 async fn wait_until_registered(
     demo: &DemoEnvironment,
     store: &EtcdClient,
@@ -256,7 +256,7 @@ async fn wait_until_deregistered(
     }
 }
 
-/// What curl prints, also when the status is an error's.
+/// The response body as curl would print it, even for an error status.
 async fn raw_response(server: &str, target: &str) -> anyhow::Result<String> {
     let transport = Transport::new(Endpoint::parse(server, None)?);
     let response = transport
@@ -265,7 +265,7 @@ async fn raw_response(server: &str, target: &str) -> anyhow::Result<String> {
     Ok(response.text())
 }
 
-/// Asks the container itself.
+/// Checks that the container responds to HTTP at `address`.
 async fn check_responds(address: &str) -> anyhow::Result<()> {
     let url = format!("http://{address}/");
     show::command(&["curl", "-s", &url])?;
@@ -276,7 +276,7 @@ async fn check_responds(address: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Asks the container through the port of the host.
+/// Checks that the container responds on its published host port.
 async fn check_published_port(engine: &EngineClient) -> anyhow::Result<()> {
     let inspected = engine.inspect(NAME).await?;
     let bindings = inspected.network_settings.ports.get(PORT).cloned().flatten();
@@ -285,7 +285,7 @@ async fn check_published_port(engine: &EngineClient) -> anyhow::Result<()> {
     check_responds(&format!("127.0.0.1:{}", binding.host_port)).await
 }
 
-/// A process that was just started may not listen yet.
+/// Sends a GET with retries, since a newly started process may not be listening yet.
 async fn fetch(address: &str) -> anyhow::Result<String> {
     let transport = Transport::new(Endpoint::parse(address, None)?);
     let deadline = Instant::now() + STEP_TIMEOUT;
@@ -295,7 +295,7 @@ async fn fetch(address: &str) -> anyhow::Result<String> {
             .await;
         match response {
             Ok(response) if response.status == StatusCode::OK => return Ok(response.text()),
-            Ok(response) => bail!("http://{address}/ answered with status {}", response.status),
+            Ok(response) => bail!("http://{address}/ returned status {}", response.status),
             Err(error) if Instant::now() > deadline => return Err(error.into()),
             Err(_) => sleep(POLL_INTERVAL).await,
         }

@@ -1,11 +1,11 @@
-//! What the demo prints: headings, steps with check marks, command lines, answers.
+//! Demo output: headings, steps with check marks, command lines and responses.
 
 use std::io;
 
 use crate::demo::environment::DemoEnvironment;
 use crate::terminal::print_line;
 
-/// Lines of each log that a failure shows.
+/// Number of lines of each log to show after a failure.
 const LOG_LINES: usize = 15;
 
 pub(super) fn heading(text: &str) -> io::Result<()> {
@@ -24,7 +24,7 @@ pub(super) fn wait(text: &str) -> io::Result<()> {
     print_line(&format!("  … {text}"))
 }
 
-/// A command line that can be pasted.
+/// Prints a command line that can be pasted into a shell.
 pub(super) fn command(args: &[&str]) -> io::Result<()> {
     print_line(&format!("  $ {}", shell_line(args)))
 }
@@ -36,7 +36,7 @@ pub(super) fn response(text: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// The ends of the logs of store and engine.
+/// Prints the tail of the store and engine logs.
 pub(super) fn logs(world: &DemoEnvironment) -> io::Result<()> {
     for path in world.logs() {
         let Ok(text) = std::fs::read_to_string(&path) else {
@@ -51,7 +51,7 @@ pub(super) fn logs(world: &DemoEnvironment) -> io::Result<()> {
     Ok(())
 }
 
-/// Words as a shell takes them.
+/// Joins arguments into a shell-quoted command line.
 fn shell_line(args: &[&str]) -> String {
     let quoted: Vec<String> = args.iter().map(|arg| quote(arg)).collect();
     quoted.join(" ")

@@ -1,4 +1,4 @@
-//! `build`: sends a folder to the engine, and shows what it makes of it.
+//! `berth build`: sends the build context to the engine and shows the build output.
 
 mod contexts;
 
@@ -25,43 +25,43 @@ use crate::exit::{FAILED, Failure, Outcome};
 use crate::terminal::{note_part, print_line};
 use contexts::Contexts;
 
-/// The name of a Dockerfile that is not in the folder.
+/// Archive entry name for a Dockerfile from outside the build context.
 const EXTERNAL_DOCKERFILE_NAME: &str = ".dockerfile.berth";
 
-/// What the kernel keeps between the packer and the connection.
+/// Size of the kernel pipe buffer between the archive writer and the connection.
 const PIPE_BUFFER_BYTES: usize = 64 << 10;
 
-/// Secrets in all, in bytes: they travel in the head of the request.
+/// Maximum total size of build secrets in bytes; they are sent in a request header.
 const MAX_SECRETS_BYTES: usize = 20 << 10;
 
-/// The longest archive that is fetched for a build, in bytes.
+/// Maximum size of a remote build context, in bytes.
 const MAX_REMOTE_CONTEXT_BYTES: u64 = 64 << 30;
 
-/// What is looked at to tell an archive from a Dockerfile.
+/// Number of bytes read to distinguish an archive from a Dockerfile.
 const SNIFF_BYTES: u64 = 512;
 
-/// Where an archive shows that it is one, and what stands there.
+/// Offset of the tar magic, and the magic numbers of the compression formats.
 const TAR_MAGIC_RANGE: std::ops::Range<usize> = 257..262;
 const COMPRESSION_MAGICS: [&[u8]; 4] = [b"\x1f\x8b", b"BZh", b"\xfd7zXZ", b"\x28\xb5\x2f\xfd"];
 
-/// What is sent.
+/// The source of the build context.
 enum ContextSource {
-    /// A folder without what it leaves out, and a Dockerfile from elsewhere.
+    /// A directory minus its excluded paths, with an optional external Dockerfile.
     Directory {
         path: PathBuf,
         excluded: Vec<Vec<u8>>,
         dockerfile: Option<String>,
     },
-    /// A Dockerfile alone.
+    /// A Dockerfile with no context files.
     DockerfileOnly(String),
-    /// An archive, the first bytes of which were read, and the rest of it.
+    /// An archive: the bytes already read, and a reader for the rest.
     Archive(Vec<u8>, Box<dyn Read + Send>),
 }
 
-/// What is no file and no flag.
+/// Build inputs passed in memory instead of through files or flags.
 #[derive(Debug, Default)]
 pub(crate) struct InlineInputs {
-    /// The text of a Dockerfile, in the place of a file.
+    /// Inline Dockerfile contents, used instead of a file.
     pub(crate) dockerfile: Option<String>,
     /// Secrets by their ids.
     pub(crate) secrets: BTreeMap<String, String>,
@@ -80,13 +80,13 @@ pub(crate) async fn build(global: &GlobalFlags, args: BuildArgs) -> Outcome {
     Ok(0)
 }
 
-/// Builds an image and gives its id.
+/// Builds an image and returns its ID.
 pub(crate) async fn build_image(
     client: &EngineClient,
     args: &BuildArgs,
     inputs: InlineInputs,
 ) -> Result<String, Failure> {
-    // What people call a Dockerfile that is sent under a name of ours.
+    // The user-facing name of a Dockerfile that is sent under an internal name.
     let display_name = match &args.file {
         _ if inputs.dockerfile.is_some() => "dockerfile_inline".to_owned(),
         Some(file) if file.as_os_str() == "-" => "standard input".to_owned(),
@@ -104,7 +104,7 @@ pub(crate) async fn build_image(
     let contexts = contexts.map_err(|error| Failure::usage(format!("{error:#}")))?;
     if matches!(files, ContextSource::Archive(..)) && !contexts.is_empty() {
         return Err(Failure::usage(
-            "--build-context: the files of the build must be a folder, and no archive".to_owned(),
+            "--build-context: the build context must be a directory, not an archive".to_owned(),
         ));
     }
     let (reader, writer) = io::pipe()?;
@@ -121,7 +121,7 @@ pub(crate) async fn build_image(
         Err(error) => Err(error.into()),
     };
     let built = built.map_err(|failure| with_dockerfile_name(failure, &display_name));
-    // The engine has stopped reading when it has failed, and said why.
+    // If the build failed, the engine has stopped reading, so its error takes precedence over packing errors.
     match (built, packing.join()) {
         (Ok(id), Ok(Err(error))) if error.kind() != io::ErrorKind::BrokenPipe => Err(Failure::new(
             FAILED,
@@ -131,7 +131,7 @@ pub(crate) async fn build_image(
     }
 }
 
-/// A failure that names the Dockerfile as people do.
+/// Replaces the internal Dockerfile name in an error with the user-facing one.
 fn with_dockerfile_name(failure: Failure, dockerfile: &str) -> Failure {
     let error = failure.error.map(|error| {
         let text = format!("{error:#}");
@@ -144,7 +144,7 @@ fn with_dockerfile_name(failure: Failure, dockerfile: &str) -> Failure {
     Failure { error, ..failure }
 }
 
-/// Shows what is said as it comes, and gives the id of the image.
+/// Streams the build output and returns the image ID.
 async fn show_progress(mut lines: LineStream, quiet: bool) -> Result<String, Failure> {
     let mut id = None;
     while let Some(message) = lines.next::<ProgressMessage>().await? {
@@ -165,10 +165,10 @@ async fn show_progress(mut lines: LineStream, quiet: bool) -> Result<String, Fai
             note_part(&message.stream.or(status).unwrap_or_default())?;
         }
     }
-    id.ok_or_else(|| Failure::new(FAILED, anyhow::Error::msg("the engine has built nothing")))
+    id.ok_or_else(|| Failure::new(FAILED, anyhow::Error::msg("the engine returned no image")))
 }
 
-/// What is to be sent, and where the Dockerfile is in it.
+/// Returns the local build context and the Dockerfile's path within it.
 fn files(args: &BuildArgs, inline: Option<String>) -> anyhow::Result<(ContextSource, String)> {
     let default_name = || "Dockerfile".to_owned();
     if args.context.as_os_str() == "-" {
@@ -215,7 +215,7 @@ fn files(args: &BuildArgs, inline: Option<String>) -> anyhow::Result<(ContextSou
     Ok((files, name))
 }
 
-/// What a file says is left out of a folder.
+/// The paths in a directory that a `.dockerignore` file excludes.
 fn excluded_paths(directory: &Path, ignored: &Path, dockerfile: &str) -> anyhow::Result<Vec<Vec<u8>>> {
     let text = match fs::read(ignored) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -227,27 +227,27 @@ fn excluded_paths(directory: &Path, ignored: &Path, dockerfile: &str) -> anyhow:
     Ok(excluded)
 }
 
-/// Whether a context is on another host.
+/// Whether a build context is a URL or Git repository.
 fn is_remote(context: &str) -> bool {
     context.contains("://") || context.starts_with("git@") || context.starts_with("github.com/")
 }
 
-/// An archive or a Dockerfile on a web server.
+/// Downloads an archive or a Dockerfile as the build context.
 async fn from_url(url: &str, args: &BuildArgs) -> anyhow::Result<(ContextSource, String)> {
     let path = url.split(['#', '?']).next().unwrap_or_default();
     let is_file = url.starts_with("http://") || url.starts_with("https://");
     anyhow::ensure!(
         is_file && !path.ends_with(".git"),
-        "{url}: repositories are not fetched: clone it, and build the folder"
+        "{url}: a Git repository is not supported as a context: clone it, and build the directory"
     );
     let registries = Registries::new(RegistryOptions::default());
     let file = registries.download(url, MAX_REMOTE_CONTEXT_BYTES).await?;
     let (reader, args) = (Box::new(file.into_reader()), args.clone());
-    // It waits for the server.
+    // Reading blocks on the network.
     tokio::task::spawn_blocking(move || from_reader(reader, &args)).await?
 }
 
-/// An archive, or a Dockerfile alone.
+/// Reads a build context that is either an archive or a bare Dockerfile.
 fn from_reader(
     mut reader: Box<dyn Read + Send>,
     args: &BuildArgs,
@@ -268,7 +268,7 @@ fn from_reader(
     ))
 }
 
-/// Notes what is not sent. The engine needs the Dockerfile and `.dockerignore` whatever that says.
+/// Collects the excluded paths. The Dockerfile and `.dockerignore` are always sent, because the engine needs them.
 fn collect_excluded(
     directory: &Path,
     relative: &str,
@@ -359,7 +359,7 @@ fn options(
     })
 }
 
-/// What is given, and what the flags name, by id.
+/// Merges inline secrets with those from `--secret` flags, keyed by ID.
 fn secrets(
     flags: &[String],
     mut secrets: BTreeMap<String, String>,

@@ -1,4 +1,5 @@
-//! ps, stop, restart, kill, rm, inspect, and what all commands for containers share; texts and exit codes are docker's.
+//! ps, stop, restart, kill, rm, inspect, and code shared by all container commands; messages and exit codes
+//! match docker's.
 
 pub(crate) mod attach;
 pub(crate) mod files;
@@ -16,11 +17,11 @@ use crate::exit::{self, Failure, Outcome};
 use crate::format::Format;
 use crate::terminal::{print, print_line, report};
 
-/// The ports of the Engine API, as everywhere.
+/// The standard Docker Engine API ports.
 const PLAIN_PORT: u16 = 2375;
 const TLS_PORT: u16 = 2376;
 
-/// Where the containers of all hosts are, unless `--socket` has said something else.
+/// Default address of the cluster socket; `--socket` can change its location.
 const DEFAULT_CLUSTER_SOCKET: &str = "unix:///run/berth/cluster.sock";
 
 /// The client of the engine named on the command line.
@@ -64,7 +65,7 @@ pub(crate) async fn ps(global: &GlobalFlags, args: PsArgs) -> Outcome {
     Ok(0)
 }
 
-/// `KEY=VALUE` words as pairs.
+/// Parses `KEY=VALUE` filter arguments.
 pub(crate) fn filters(args: &[String]) -> Result<Vec<(String, String)>, Failure> {
     let pair = |arg: &String| {
         arg.split_once('=')
@@ -116,7 +117,7 @@ pub(crate) async fn remove(global: &GlobalFlags, args: RmArgs) -> Outcome {
     for_each_name(global, &args.names, "removed", remove).await
 }
 
-/// Does the same to one after the other and prints the names of those where it went well; the rest is told.
+/// Applies `action` to each name in order, printing the names that succeed and reporting the failures.
 pub(crate) async fn for_each_name(
     global: &GlobalFlags,
     names: &[String],
@@ -130,7 +131,7 @@ pub(crate) async fn for_each_name(
                 Output::Json => print_line(&json!({ "Name": name, "Action": action_name }).to_string())?,
                 Output::Text => print_line(name)?,
             },
-            // The next one would fail the same way.
+            // Stop on a connection error: the remaining names would fail too.
             Err(error) if error.is_connection() => return Err(error.into()),
             Err(error) => {
                 report(&error.chain());
@@ -167,7 +168,7 @@ pub(crate) async fn inspect(global: &GlobalFlags, args: InspectArgs) -> Outcome 
     Ok(code)
 }
 
-/// A container of that name, or else an image, unless one kind is wanted; `None` as an error when there is neither.
+/// Inspects the named container, or else image, unless `kind` selects one; returns `Err(None)` if not found.
 async fn inspect_object(
     client: &EngineClient,
     name: &str,

@@ -1,4 +1,4 @@
-//! Logins to registries, where docker keeps them: `~/.docker/config.json`, or a program that the file names.
+//! Registry credentials, stored where docker stores them: in `~/.docker/config.json` or a credential helper.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
@@ -14,14 +14,14 @@ use serde_json::{Map, Value, json};
 use crate::config_file::read_text_file;
 use crate::terminal::report;
 
-/// The file, with everything that others keep in it.
+/// Docker's `config.json`, preserving fields written by other tools.
 #[derive(Debug)]
 pub(crate) struct DockerConfig {
     path: PathBuf,
     document: Map<String, Value>,
 }
 
-/// What a program that keeps passwords says.
+/// The output of a credential helper.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 struct StoredCredentials {
@@ -30,7 +30,7 @@ struct StoredCredentials {
 }
 
 impl DockerConfig {
-    /// Reads the file; one that is not there says nothing.
+    /// Reads the config file; a missing file is treated as empty.
     pub(crate) fn read() -> anyhow::Result<Self> {
         let directory = std::env::var_os("DOCKER_CONFIG")
             .filter(|path| !path.is_empty())
@@ -53,7 +53,7 @@ impl DockerConfig {
         Ok(Self { path, document })
     }
 
-    /// Who logged in to a registry.
+    /// The stored credentials for a registry.
     pub(crate) fn credentials(&self, registry: &str) -> anyhow::Result<Option<Credentials>> {
         let key = login_key(registry).to_owned();
         if let Some(helper) = self.helper(&key) {
@@ -72,7 +72,7 @@ impl DockerConfig {
         Ok(Some(credentials).filter(|credentials| !credentials.is_empty()))
     }
 
-    /// All logins that can be read, by registry.
+    /// All readable credentials, by registry.
     fn all_credentials(&self) -> BTreeMap<String, Credentials> {
         let names = ["auths", "credHelpers"]
             .iter()
@@ -89,7 +89,7 @@ impl DockerConfig {
         found.collect()
     }
 
-    /// The program that keeps the password of a registry.
+    /// The credential helper for a registry.
     fn helper(&self, key: &str) -> Option<String> {
         let own = self.document.get("credHelpers").and_then(|all| all.get(key));
         match own.and_then(Value::as_str) {
@@ -98,12 +98,12 @@ impl DockerConfig {
         }
     }
 
-    /// The program that keeps all other passwords.
+    /// The default credential helper (`credsStore`).
     fn default_helper(&self) -> Option<String> {
         helper_program(self.document.get("credsStore")?.as_str()?)
     }
 
-    /// Keeps a login. Says where, if anybody who reads the file can use it.
+    /// Saves credentials. Returns the file's path if they were stored there unencrypted.
     pub(crate) fn save_credentials(&mut self, credentials: &Credentials) -> anyhow::Result<Option<PathBuf>> {
         let key = login_key(&credentials.serveraddress).to_owned();
         let (username, secret) = if credentials.identitytoken.is_empty() {
@@ -132,14 +132,14 @@ impl DockerConfig {
         let all = self.document.entry("auths").or_insert_with(|| json!({}));
         let all = all
             .as_object_mut()
-            .with_context(|| format!("{}: \"auths\" is no object", self.path.display()))?;
+            .with_context(|| format!("{}: \"auths\" is not an object", self.path.display()))?;
         all.retain(|name, _| login_key(name) != key);
         all.insert(key, entry);
         self.write()?;
         Ok(Some(self.path.clone()))
     }
 
-    /// Forgets a login; false if there was none.
+    /// Removes a registry's credentials; returns false if there were none.
     pub(crate) fn remove_credentials(&mut self, registry: &str) -> anyhow::Result<bool> {
         let key = login_key(registry).to_owned();
         if let Some(helper) = self.helper(&key) {
@@ -158,7 +158,7 @@ impl DockerConfig {
         Ok(existed)
     }
 
-    /// A new file in the place of the old one: nobody else may read it, and an end in between costs nothing.
+    /// Replaces the config file atomically, with mode 0600.
     fn write(&self) -> anyhow::Result<()> {
         use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
         let failed = || format!("writing {}", self.path.display());
@@ -168,7 +168,7 @@ impl DockerConfig {
             .mode(0o700)
             .create(directory)
             .with_context(failed)?;
-        // Whoever keeps the file elsewhere has a link to it there.
+        // If the config file is a symlink, replace its target.
         let path = std::fs::canonicalize(&self.path).unwrap_or_else(|_| self.path.clone());
         let new = path.with_extension(format!("json.{}", std::process::id()));
         let mut options = std::fs::OpenOptions::new();
@@ -187,23 +187,23 @@ impl DockerConfig {
     }
 }
 
-/// Who logged in to a registry. Where that cannot be found out, nobody did: many images are there for all, and a program that is
-/// gone leaves its name in the file.
+/// The credentials for a registry. Errors fall back to anonymous access: many images are public, and the
+/// config may name an uninstalled helper.
 pub(crate) fn credentials_for(registry: &str) -> Option<Credentials> {
     ok_or_warn(DockerConfig::read().and_then(|config| config.credentials(registry)))?
 }
 
-/// All logins that can be read, by registry.
+/// All readable credentials, by registry.
 pub(crate) fn all_credentials() -> BTreeMap<String, Credentials> {
     let config = ok_or_warn(DockerConfig::read());
     config.map(|config| config.all_credentials()).unwrap_or_default()
 }
 
-/// Says why a login cannot be read. Once is enough: the reason is mostly the same for all registries.
+/// Converts a credential error to `None`, warning only once since the cause is usually the same for all registries.
 fn ok_or_warn<T>(read: anyhow::Result<T>) -> Option<T> {
     static WARNED: Once = Once::new();
     read.inspect_err(|error| {
-        WARNED.call_once(|| report(&format!("warning: going on without a login: {error:#}")))
+        WARNED.call_once(|| report(&format!("warning: continuing without a login: {error:#}")))
     })
     .ok()
 }
@@ -212,7 +212,7 @@ fn helper_program(name: &str) -> Option<String> {
     (!name.is_empty()).then(|| format!("docker-credential-{name}"))
 }
 
-/// The registries whose passwords a program keeps.
+/// The registries that a credential helper has credentials for.
 fn helper_registries(program: &str) -> anyhow::Result<BTreeSet<String>> {
     let text = run_helper(program, "list", "")?.unwrap_or_default();
     let users: BTreeMap<String, Value> = serde_json::from_str(&text).unwrap_or_default();
@@ -232,7 +232,7 @@ fn from_stored(stored: StoredCredentials, key: &str) -> Credentials {
     credentials
 }
 
-/// Asks a program that keeps passwords; none when it has nothing.
+/// Queries a credential helper; returns `None` if it has no entry.
 fn query_helper(program: &str, action: &str, input: &str) -> anyhow::Result<Option<StoredCredentials>> {
     let response = run_helper(program, action, input)?;
     Ok(response.and_then(|text| serde_json::from_str(&text).ok()))
@@ -246,7 +246,7 @@ fn run_helper(program: &str, action: &str, input: &str) -> anyhow::Result<Option
         .spawn()
         .with_context(|| format!("{program}, which docker's config.json names, cannot be run"))?;
     if let Some(mut stdin) = child.stdin.take() {
-        // One that wants no input says why in its answer.
+        // Ignore write errors: a helper that closes stdin early explains why in its output.
         let _ = stdin.write_all(input.as_bytes());
     }
     let output = child.wait_with_output()?;

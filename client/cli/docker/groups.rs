@@ -1,4 +1,4 @@
-//! docker's groups of commands: what they have beside the short forms is volumes and networks.
+//! Dispatches docker's management commands, and implements the volume and network commands.
 
 use std::collections::BTreeMap;
 
@@ -171,7 +171,7 @@ async fn system(global: &GlobalFlags, args: SystemArgs) -> Outcome {
     }
 }
 
-/// Documents of several things in one list; those that are not there are told.
+/// Prints the inspect output of several objects as one list, reporting those that are missing.
 async fn inspect(
     args: &NamesArgs,
     fetch: impl AsyncFn(&str) -> Result<serde_json::Result<Value>, SdkError>,
@@ -199,7 +199,7 @@ async fn inspect(
     Ok(code)
 }
 
-/// `KEY=VALUE` words as a map; a key alone has an empty value.
+/// Parses `KEY=VALUE` arguments into a map; a bare key gets an empty value.
 fn pairs(args: &[String]) -> BTreeMap<String, String> {
     let pair = |arg: &String| {
         let (key, value) = arg.split_once('=').unwrap_or((arg, ""));
@@ -251,7 +251,7 @@ async fn list_volumes(global: &GlobalFlags, args: ListArgs) -> Outcome {
 async fn create_network(global: &GlobalFlags, args: NetworkCreateArgs) -> Outcome {
     if args.gateway.len().max(args.ip_range.len()) > args.subnet.len() {
         return Err(Failure::usage(
-            "--gateway and --ip-range need a --subnet in the same place".to_owned(),
+            "--gateway and --ip-range each need a matching --subnet".to_owned(),
         ));
     }
     let (driver_options, output) = args.options.split(global.output);

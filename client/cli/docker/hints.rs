@@ -1,4 +1,4 @@
-//! What to do where nobody answers: the usual reasons have a remedy.
+//! Adds troubleshooting hints to common connection errors.
 
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
@@ -9,10 +9,10 @@ use berth_sdk::{Endpoint, SdkError};
 use berth_wire::failure::chain;
 use nix::unistd::{Gid, Group};
 
-/// How the text of a member ends where nobody listens.
+/// Error message suffixes that mean nothing is listening on an endpoint.
 const NOT_LISTENING_SUFFIXES: [&str; 2] = ["connection refused", "no such file or directory"];
 
-/// The text of a failure, with what to do about it if that is known.
+/// Formats an error, appending a hint if one is known.
 pub(crate) fn with_hint(error: &Error) -> String {
     let Some(sdk_error) = error.chain().find_map(|cause| cause.downcast_ref::<SdkError>()) else {
         return format!("{error:#}");
@@ -45,7 +45,8 @@ fn hint(error: &SdkError) -> Option<String> {
     })
 }
 
-/// Who may use a socket. One in a closed folder cannot be looked at: it has the usual group then.
+/// Describes who may use a socket. If it cannot be stat'ed (in an inaccessible directory, say), assumes the
+/// docker group.
 fn allowed_users(socket: &Path) -> String {
     let group = match std::fs::metadata(socket) {
         Ok(metadata) if metadata.gid() == 0 => return "only root".to_owned(),

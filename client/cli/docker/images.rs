@@ -1,4 +1,4 @@
-//! images, import, rmi.
+//! The image commands: images, import, rmi and tag.
 
 use std::path::Path;
 use std::pin::Pin;
@@ -64,7 +64,7 @@ pub(crate) async fn import(global: &GlobalFlags, args: ImportArgs) -> Outcome {
         let length = file.metadata().await?.len();
         (Box::new(file), Some(length))
     };
-    // Drawn only where standard error is a terminal.
+    // The progress bar is drawn only if stderr is a terminal.
     if let Some(length) = length {
         progress.set_length(length);
         progress.set_style(ProgressStyle::with_template(
@@ -90,7 +90,7 @@ fn print_image_id(global: &GlobalFlags, id: &str) -> Outcome {
     Ok(0)
 }
 
-/// An archive that tells how far it was read.
+/// A reader that reports the bytes read to a progress bar.
 struct CountingReader {
     archive: Box<dyn AsyncRead + Send + Unpin>,
     progress: ProgressBar,

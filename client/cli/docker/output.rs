@@ -1,4 +1,4 @@
-//! Results as text: tables, ages, ports, sizes. Pure.
+//! Text formatting of tables, ages, ports and sizes. No I/O.
 
 use berth_wire::docker::{
     ContainerSummary, ImageHistoryItem, ImageSummary, PortSummary, SearchResult, SystemInfo,
@@ -7,22 +7,22 @@ use comfy_table::{Table, presets};
 
 use crate::format::Row;
 
-/// Digits of an id that people see.
+/// Length of a truncated ID.
 const SHORT_ID_LEN: usize = 12;
 
-/// Characters of a command that a list shows.
+/// Length of a truncated command in listings.
 const SHORT_COMMAND_LEN: usize = 20;
 
-/// How much of long texts a list shows.
+/// Whether listings truncate long values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Width {
-    /// Ids and commands are shortened.
+    /// Truncate IDs and commands.
     Short,
-    /// Everything.
+    /// No truncation.
     Full,
 }
 
-/// The list of containers; `now` in Unix seconds.
+/// Formats the container table; `now` is in Unix seconds.
 pub(crate) fn containers(rows: &[ContainerSummary], width: Width, now: i64) -> String {
     let mut table = table(&[
         "CONTAINER ID",
@@ -52,7 +52,7 @@ pub(crate) fn containers(rows: &[ContainerSummary], width: Width, now: i64) -> S
     render(&table)
 }
 
-/// A time in Unix seconds, as docker's client writes it.
+/// Formats a Unix timestamp like docker's client.
 fn format_timestamp(seconds: i64) -> String {
     let time = time::OffsetDateTime::from_unix_timestamp(seconds);
     let time = time.unwrap_or(time::OffsetDateTime::UNIX_EPOCH);
@@ -60,7 +60,7 @@ fn format_timestamp(seconds: i64) -> String {
     format!("{} {hour:02}:{minute:02}:{second:02} +0000 UTC", time.date())
 }
 
-/// Titles of the columns that `ps --format` can have.
+/// Field names and column headers for `ps --format`.
 pub(crate) const CONTAINER_TITLES: [(&str, &str); 13] = [
     ("ID", "CONTAINER ID"),
     ("Names", "NAMES"),
@@ -77,7 +77,7 @@ pub(crate) const CONTAINER_TITLES: [(&str, &str); 13] = [
     ("Networks", "NETWORKS"),
 ];
 
-/// A container by docker's words; `now` in Unix seconds.
+/// A container's template fields, named as in docker; `now` is in Unix seconds.
 pub(crate) fn container_row(row: &ContainerSummary, width: Width, now: i64) -> Row {
     let names = row.names.iter().map(|name| name.trim_start_matches('/'));
     let labels = row.labels.iter().map(|(name, value)| format!("{name}={value}"));
@@ -117,7 +117,7 @@ pub(crate) fn container_row(row: &ContainerSummary, width: Width, now: i64) -> R
     ]
 }
 
-/// Titles of the columns that `images --format` can have.
+/// Field names and column headers for `images --format`.
 pub(crate) const IMAGE_TITLES: [(&str, &str); 7] = [
     ("ID", "IMAGE ID"),
     ("Repository", "REPOSITORY"),
@@ -128,14 +128,14 @@ pub(crate) const IMAGE_TITLES: [(&str, &str); 7] = [
     ("Size", "SIZE"),
 ];
 
-/// One line for an image: a name, its tag, its digest.
+/// One row of the image list: repository, tag and digest.
 struct ImageNameRow {
     repository: String,
     tag: String,
     digest: String,
 }
 
-/// Each tag with the digest that its repository has, and digests without a tag; one line at least.
+/// One row per tag, with its repository's digest, plus one per untagged digest; always at least one row.
 fn name_rows(row: &ImageSummary) -> Vec<ImageNameRow> {
     const NONE: &str = "<none>";
     let digests: Vec<(&str, &str)> = row
@@ -176,7 +176,7 @@ fn name_rows(row: &ImageSummary) -> Vec<ImageNameRow> {
     all
 }
 
-/// An image by docker's words, once for each of its names.
+/// An image's template fields, named as in docker, with one row per image name.
 pub(crate) fn image_rows(row: &ImageSummary, width: Width, now: i64) -> Vec<Row> {
     let one = |name: ImageNameRow| {
         vec![
@@ -192,7 +192,7 @@ pub(crate) fn image_rows(row: &ImageSummary, width: Width, now: i64) -> Vec<Row>
     name_rows(row).into_iter().map(one).collect()
 }
 
-/// A text in one line, which ends early where it is long.
+/// Flattens text to one line and truncates it if too long.
 fn single_line(text: &str, width: Width, max_chars: usize) -> String {
     let text = text.replace(['\n', '\t'], " ");
     if width == Width::Full || text.chars().count() <= max_chars {
@@ -201,9 +201,9 @@ fn single_line(text: &str, width: Width, max_chars: usize) -> String {
     text.chars().take(max_chars - 1).chain(['…']).collect()
 }
 
-/// What a registry has found.
+/// Formats registry search results as a table.
 pub(crate) fn search_results(rows: &[SearchResult], width: Width) -> String {
-    /// What people see of a description.
+    /// Length of a truncated description.
     const MAX_DESCRIPTION_CHARS: usize = 45;
     let mut table = table(&["NAME", "DESCRIPTION", "STARS", "OFFICIAL"]);
     for row in rows {
@@ -217,9 +217,9 @@ pub(crate) fn search_results(rows: &[SearchResult], width: Width) -> String {
     render(&table)
 }
 
-/// How an image came about; `now` in Unix seconds.
+/// Formats an image's build history; `now` is in Unix seconds.
 pub(crate) fn history(steps: &[ImageHistoryItem], width: Width, now: i64) -> String {
-    /// What people see of an instruction.
+    /// Length of a truncated instruction.
     const MAX_INSTRUCTION_CHARS: usize = 45;
     let mut table = table(&["IMAGE", "CREATED", "CREATED BY", "SIZE", "COMMENT"]);
     for step in steps {
@@ -240,7 +240,7 @@ pub(crate) fn history(steps: &[ImageHistoryItem], width: Width, now: i64) -> Str
     render(&table)
 }
 
-/// The list of images, with their digests or without; `now` in Unix seconds.
+/// Formats the image table, optionally with digests; `now` is in Unix seconds.
 pub(crate) fn images(rows: &[ImageSummary], width: Width, digests: bool, now: i64) -> String {
     let mut header = vec!["REPOSITORY", "TAG", "DIGEST", "IMAGE ID", "CREATED", "SIZE"];
     if !digests {
@@ -266,7 +266,7 @@ pub(crate) fn images(rows: &[ImageSummary], width: Width, digests: bool, now: i6
     render(&table)
 }
 
-/// Lines under a head.
+/// Formats rows as a table with a header.
 pub(crate) fn columns(header: &[&str], lines: impl Iterator<Item = Vec<String>>) -> String {
     let mut table = table(header);
     for line in lines {
@@ -275,7 +275,7 @@ pub(crate) fn columns(header: &[&str], lines: impl Iterator<Item = Vec<String>>)
     render(&table)
 }
 
-/// What an engine says about itself.
+/// Formats the engine's system information.
 pub(crate) fn info(info: &SystemInfo) -> String {
     let lines = [
         ("Name", info.name.clone()),
@@ -308,7 +308,7 @@ pub(crate) fn info(info: &SystemInfo) -> String {
     text
 }
 
-/// The id as a person types it.
+/// Formats an ID in full or truncated form.
 pub(crate) fn id(id: &str, width: Width) -> String {
     match width {
         Width::Full => id.to_owned(),
@@ -319,7 +319,7 @@ pub(crate) fn id(id: &str, width: Width) -> String {
     }
 }
 
-/// An image that has lost its name is shown by its id.
+/// An untagged image is shown by its ID.
 fn image_name(name: &str, width: Width) -> String {
     if name.starts_with("sha256:") {
         id(name, width)
@@ -337,7 +337,7 @@ fn shorten(text: &str, limit: usize, width: Width) -> String {
     short
 }
 
-/// Ports of a row, as docker's client writes them.
+/// Formats a container's ports like docker's client.
 pub(crate) fn ports(ports: &[PortSummary]) -> String {
     let mut texts: Vec<String> = ports
         .iter()
@@ -354,7 +354,7 @@ pub(crate) fn ports(ports: &[PortSummary]) -> String {
     texts.join(", ")
 }
 
-/// An age in words.
+/// Formats an age in human-readable form.
 pub(crate) fn age(seconds: i64) -> String {
     const MINUTE: i64 = 60;
     const HOUR: i64 = 60 * MINUTE;
@@ -375,7 +375,7 @@ pub(crate) fn age(seconds: i64) -> String {
     }
 }
 
-/// A size in powers of 1000 with three digits, as docker's client writes it.
+/// Formats a size in powers of 1000 with three significant digits, like docker's client.
 pub(crate) fn size(bytes: i64) -> String {
     const UNITS: [&str; 6] = ["B", "kB", "MB", "GB", "TB", "PB"];
     let mut unit = 0;

@@ -1,4 +1,4 @@
-//! `prune` of all kinds: removes what nobody uses, after a question where a person can answer it.
+//! The `prune` commands: remove unused objects, asking for confirmation on a terminal.
 
 use serde_json::json;
 
@@ -8,7 +8,7 @@ use crate::docker::output;
 use crate::exit::{Failure, Outcome};
 use crate::terminal::{confirm_removal, print_line};
 
-/// What is removed when nobody uses it.
+/// The kind of object to prune.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PruneKind {
     Containers,
@@ -17,7 +17,7 @@ pub(crate) enum PruneKind {
     Networks,
 }
 
-/// Names of what was removed, and the bytes that it took.
+/// Names of the pruned objects and the bytes reclaimed.
 struct PruneSummary {
     names: Vec<String>,
     bytes: u64,
@@ -69,7 +69,7 @@ async fn remove_unused(
 }
 
 impl PruneKind {
-    /// What goes, in docker's words.
+    /// Describes the objects to be removed, in docker's wording.
     fn description(self, all: bool) -> &'static str {
         match (self, all) {
             (PruneKind::Containers, _) => "all stopped containers",
@@ -84,7 +84,7 @@ impl PruneKind {
     }
 }
 
-/// What a person is asked before anything goes.
+/// The confirmation prompt shown before pruning.
 fn confirmation_prompt(kinds: &[(PruneKind, bool)], filters: &[String]) -> String {
     let line = |text: &str| format!("  - {text}\n");
     let kinds: String = kinds
@@ -115,7 +115,7 @@ pub(crate) async fn prune_all(global: &GlobalFlags, args: &SystemPruneArgs) -> O
         (PruneKind::Images, args.prune.all),
     ];
     if args.volumes {
-        // Those with a name are never meant here.
+        // `system prune` never removes named volumes.
         kinds.insert(1, (PruneKind::Volumes, false));
     }
     if !args.prune.force && !confirm_removal(&confirmation_prompt(&kinds, &args.prune.filter))? {

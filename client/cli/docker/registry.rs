@@ -1,4 +1,4 @@
-//! pull, push, search, login, logout, save, load and history; texts are docker's.
+//! pull, push, search, login, logout, save, load and history; messages match docker's.
 
 use std::io::IsTerminal as _;
 use std::path::Path;
@@ -22,7 +22,7 @@ use crate::password;
 use crate::progress::Progress;
 use crate::terminal::{note, print, print_line, report};
 
-/// Who logged in to a registry, as the engine takes it.
+/// A registry's credentials, encoded for the `X-Registry-Auth` header.
 pub(crate) fn credentials_for(registry: &str) -> Option<String> {
     docker_config::credentials_for(registry).map(|credentials| credentials.to_header())
 }
@@ -72,7 +72,7 @@ pub(crate) async fn search(global: &GlobalFlags, args: SearchArgs) -> Outcome {
     Ok(0)
 }
 
-/// Gets the image of a container that is to be made, with a word about it.
+/// Pulls the image for a container being created, printing a notice unless `quiet`.
 pub(crate) async fn pull_for_create(client: &EngineClient, image: &str, quiet: bool) -> Result<(), Failure> {
     let name = parse_reference(image)?;
     if !quiet {
@@ -107,7 +107,7 @@ pub(crate) async fn push(global: &GlobalFlags, args: PushArgs) -> Outcome {
 pub(crate) async fn save(global: &GlobalFlags, args: SaveArgs) -> Outcome {
     if args.file.is_none() && std::io::stdout().is_terminal() {
         return Err(Failure::usage(
-            "an archive does not belong on a terminal: name a file with -o, or use a pipe".to_owned(),
+            "cannot write an archive to a terminal: name a file with -o, or use a pipe".to_owned(),
         ));
     }
     let mut archive = client(global)?.save(&args.images).await?;
@@ -202,10 +202,10 @@ pub(crate) async fn login(global: &GlobalFlags, args: LoginArgs) -> Outcome {
     credentials.identitytoken = response.identity_token;
     let saved = DockerConfig::read()
         .and_then(|mut config| config.save_credentials(&credentials))
-        .context("the login was right, and is not kept");
+        .context("login succeeded, but the credentials were not saved");
     if let Some(path) = saved.map_err(|error| Failure::usage(format!("{error:#}")))? {
         report(&format!(
-            "the password is kept as it is in {}; \"credsStore\" there names a program that hides it",
+            "the password is stored unencrypted in {}; \"credsStore\" there selects a credential helper instead",
             path.display()
         ));
     }

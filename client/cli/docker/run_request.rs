@@ -1,4 +1,4 @@
-//! From the words of `berth run` to the request that makes the container. Pure: what must be read is given.
+//! Converts `berth run` flags into a container create request. No I/O: the caller supplies file and environment access.
 
 mod extra_flags;
 mod mount;
@@ -22,15 +22,15 @@ use berth_wire::size;
 
 use crate::args::RunArgs;
 
-/// What a request may need from around the command line.
+/// Access to the environment variables and files that flags refer to.
 pub(crate) struct Environment<'a> {
-    /// A variable of this process.
+    /// Reads an environment variable.
     pub(crate) variable: &'a dyn Fn(&str) -> Option<String>,
-    /// A file.
+    /// Reads a file.
     pub(crate) file: &'a dyn Fn(&Path) -> std::io::Result<String>,
 }
 
-/// A flag that cannot be sent as it stands.
+/// An invalid flag value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct FlagError {
     flag: &'static str,
@@ -58,10 +58,10 @@ fn flag_error(flag: &'static str, text: &str, reason: impl ToString) -> FlagErro
     }
 }
 
-/// The request that these words ask for.
+/// Builds the container create request from the flags.
 ///
 /// # Errors
-/// The first flag that cannot be understood, or is not supported at this end.
+/// Fails on the first flag that is invalid or unsupported by this client.
 pub(crate) fn create_request(
     args: &RunArgs,
     local_env: &Environment<'_>,
@@ -177,7 +177,7 @@ fn host_config(args: &RunArgs, local_env: &Environment<'_>) -> Result<HostConfig
     })
 }
 
-/// `DEVICE`, `DEVICE:DIR`, `DEVICE:rwm` or all three.
+/// Parses `--device` values: `DEVICE`, `DEVICE:DIR`, `DEVICE:rwm` or `DEVICE:DIR:rwm`.
 fn devices(texts: &[String]) -> Option<Vec<DeviceMapping>> {
     let mapping = |text: &String| {
         let parts: Vec<&str> = text.splitn(3, ':').collect();
@@ -197,7 +197,7 @@ fn devices(texts: &[String]) -> Option<Vec<DeviceMapping>> {
     (!texts.is_empty()).then(|| texts.iter().map(mapping).collect())
 }
 
-/// What is asked of the network.
+/// The container's network endpoint settings.
 fn endpoint(args: &RunArgs) -> EndpointSettings {
     let fixed = args.ip.is_some() || args.ip6.is_some();
     EndpointSettings {
@@ -216,7 +216,7 @@ fn non_empty(values: &[String]) -> Option<Vec<String>> {
     (!values.is_empty()).then(|| values.to_vec())
 }
 
-/// Files first, so that flags win.
+/// Collects the container's environment: `--env-file` first, so that `--env` overrides it.
 pub(crate) fn environment(
     env: &[String],
     files: &[PathBuf],
@@ -240,7 +240,7 @@ pub(crate) fn environment(
             return Err(flag_error(
                 flag,
                 &line,
-                "the name of the variable is missing or has a blank in it",
+                "the name of the variable is missing or contains whitespace",
             ));
         }
         if line.contains('=') {
@@ -306,7 +306,7 @@ fn restart_policy(text: Option<&str>) -> Result<RestartPolicy, FlagError> {
     }
 }
 
-/// A seccomp profile is sent, not named: the engine may see other files.
+/// Sends a seccomp profile's contents instead of its path, since the engine may have a different file system.
 fn security_options(args: &RunArgs, local_env: &Environment<'_>) -> Result<Vec<String>, FlagError> {
     let option = |text: &String| match text.split_once('=') {
         Some(("seccomp", name)) if name != "unconfined" && name != "builtin" => {

@@ -1,4 +1,4 @@
-//! pause, unpause, top, stats.
+//! The commands pause, unpause, top and stats.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use crate::exit::{Failure, Outcome};
 use crate::format::{Format, Row};
 use crate::terminal::{print, print_line};
 
-/// Between the two looks whose difference is the load.
+/// Interval between the two samples used to compute CPU usage.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Blanks between two columns.
+/// Spaces between columns.
 const COLUMN_GAP: usize = 3;
 
 pub(crate) async fn pause(global: &GlobalFlags, args: PauseArgs) -> Outcome {
@@ -81,7 +81,7 @@ async fn sample(client: &EngineClient, names: &[String]) -> Result<Vec<Container
     Ok(all)
 }
 
-/// Memory is shown without what the kernel would give up first, as docker does.
+/// Memory usage excludes inactive page cache, as in docker.
 fn row(stats: &ContainerStats) -> [String; 9] {
     let memory = &stats.memory_stats;
     let inactive = memory
@@ -113,7 +113,7 @@ fn row(stats: &ContainerStats) -> [String; 9] {
     ]
 }
 
-/// Titles of the columns that `--format` can have.
+/// Field names and column headers for `--format`.
 const TITLES: [(&str, &str); 9] = [
     ("Container", "CONTAINER"),
     ("ID", "CONTAINER ID"),
@@ -126,7 +126,7 @@ const TITLES: [(&str, &str); 9] = [
     ("PIDs", "PIDS"),
 ];
 
-/// The same by docker's words.
+/// A container's statistics as template fields, named as in docker.
 fn template_row(stats: &ContainerStats) -> Row {
     const SHORT_ID_LEN: usize = 12;
     let [name, load, used, limit, received, sent, read, written, processes] = row(stats);
@@ -147,7 +147,7 @@ fn template_row(stats: &ContainerStats) -> Row {
     ]
 }
 
-/// Hundredths of a percent of one CPU between two looks, as text.
+/// CPU usage between two samples, as a percentage of one CPU with two decimals.
 fn cpu_percent(stats: &ContainerStats) -> String {
     let (now, before) = (&stats.cpu_stats, &stats.precpu_stats);
     let own = now
@@ -160,7 +160,7 @@ fn cpu_percent(stats: &ContainerStats) -> String {
     format!("{}.{:02}", share / 100, share % 100)
 }
 
-/// A number of bytes with one digit after the point.
+/// Formats a byte count in binary units with one decimal.
 fn bytes(count: u64) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
     let mut unit = 0;
@@ -176,7 +176,7 @@ fn bytes(count: u64) -> String {
     }
 }
 
-/// Columns under their titles.
+/// Formats rows as aligned columns with headers.
 fn table(titles: &[String], rows: &[Vec<String>]) -> String {
     let width = |column: usize| {
         let texts = std::iter::once(titles).chain(rows.iter().map(Vec::as_slice));

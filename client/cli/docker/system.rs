@@ -1,4 +1,4 @@
-//! version and info.
+//! `berth version` and `berth info`.
 
 use berth_sdk::EtcdClient;
 use serde_json::json;
@@ -14,7 +14,7 @@ use crate::terminal::{print, print_line, report};
 /// This program's version.
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// The versions of everything that answers. Fails when neither engine nor store does.
+/// Prints the client, engine and store versions. Fails only if neither the engine nor the store responds.
 pub(crate) async fn version(global: &GlobalFlags, store: &EtcdClient, args: InfoArgs) -> Outcome {
     let client = client(global)?;
     let (engine, store) = tokio::join!(client.version(), store.version());
@@ -24,7 +24,7 @@ pub(crate) async fn version(global: &GlobalFlags, store: &EtcdClient, args: Info
         0
     };
     if let Some(template) = &args.template {
-        // docker's words for what it prints.
+        // Templates use docker's field names.
         let document =
             json!({ "Client": { "Version": VERSION }, "Server": engine.ok(), "Store": store.ok() });
         print(&Format::new(template)?.document(&document)?)?;

@@ -1,15 +1,14 @@
-//! Whether each block of a template has its end. The library that runs templates takes whatever there is.
+//! Checks that template blocks are balanced, which the template library does not do.
 
-/// A block that is open.
+/// An open template block.
 struct Block<'a> {
     keyword: &'a str,
     line: usize,
-    /// Its last part has begun.
+    /// The block's final `{{else}}` has been seen.
     has_else: bool,
 }
 
-/// Looks for an `{{end}}` too many and for one that is missing. The error has its line. What is no action at all is left to
-/// others.
+/// Reports an extra or missing `{{end}}` with its line number. Malformed actions are left to the template parser.
 pub(crate) fn check(text: &str) -> Result<(), (usize, String)> {
     let mut open: Vec<Block<'_>> = Vec::new();
     let (mut rest, mut line) = (text, 1);
@@ -42,33 +41,33 @@ fn step<'a>(open: &mut Vec<Block<'a>>, inside: &'a str, line: usize) -> Result<(
         }),
         "end" => {
             open.pop()
-                .ok_or("{{end}} is one too many: no {{if}}, {{range}} or {{with}} is open")?;
+                .ok_or("{{end}} is unexpected: no {{if}}, {{range}} or {{with}} is open")?;
         }
         "else" => {
             let block = open.last_mut();
             let block = block.filter(|block| ["if", "with", "range"].contains(&block.keyword));
-            let block = block.ok_or("{{else}} stands outside of {{if}}, {{range}} and {{with}}")?;
+            let block = block.ok_or("{{else}} is outside of {{if}}, {{range}} and {{with}}")?;
             if block.has_else {
                 return Err(format!("{{{{{}}}}} has an {{{{else}}}} already", block.keyword));
             }
             block.has_else = split_keyword(remainder).0.is_empty();
         }
         "break" | "continue" if !open.iter().any(|block| block.keyword == "range") => {
-            return Err(format!("{{{{{keyword}}}}} stands outside of {{{{range}}}}"));
+            return Err(format!("{{{{{keyword}}}}} is outside of {{{{range}}}}"));
         }
         _ => {}
     }
     Ok(())
 }
 
-/// The first word and what stands behind it; an empty one where something else stands there.
+/// Splits off the leading identifier, which is empty if the text starts with anything else.
 fn split_keyword(text: &str) -> (&str, &str) {
     let text = text.trim_start();
     let is_part = |character: char| character.is_alphanumeric() || character == '_';
     text.split_at(text.find(|character| !is_part(character)).unwrap_or(text.len()))
 }
 
-/// What stands in an action, and what follows its end; none when it has no end.
+/// Splits into an action's contents and the text after its `}}`; `None` if it is unterminated.
 fn split_action(text: &str) -> Option<(&str, &str)> {
     let trimmed = text
         .strip_prefix('-')
@@ -115,22 +114,18 @@ mod tests {
             assert_eq!(check(text), Ok(()), "{text}");
         }
         for (text, line, expected) in [
-            ("a\n{{end}}\nb", 2, "{{end}} is one too many"),
-            ("{{if x}}{{end}}\n\n{{- end}}", 3, "{{end}} is one too many"),
+            ("a\n{{end}}\nb", 2, "{{end}} is unexpected"),
+            ("{{if x}}{{end}}\n\n{{- end}}", 3, "{{end}} is unexpected"),
             ("a\n{{if true}}\nb", 2, "{{if}} has no {{end}}"),
             ("{{range x}}\n{{if\ny}}{{end}}", 1, "{{range}} has no {{end}}"),
             ("{{/*\n*/}}{{define \"x\"}}", 2, "{{define}} has no {{end}}"),
-            ("\n{{else}}", 2, "{{else}} stands outside"),
+            ("\n{{else}}", 2, "{{else}} is outside"),
             (
                 "{{if x}}{{else}}\n{{else}}{{end}}",
                 2,
                 "{{if}} has an {{else}} already",
             ),
-            (
-                "{{if x}}{{break}}{{end}}",
-                1,
-                "{{break}} stands outside of {{range}}",
-            ),
+            ("{{if x}}{{break}}{{end}}", 1, "{{break}} is outside of {{range}}"),
         ] {
             let (at, reason) = check(text).expect_err(text);
             assert!(

@@ -1,5 +1,5 @@
-//! The process of the built-in image: answers every request with its host name and address. Standard library only,
-//! apart from the signals.
+//! The HTTP server of the built-in image: responds to every request with its host name and address. Uses only
+//! the standard library, except for signals.
 
 use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -12,13 +12,13 @@ use nix::sys::signal::{SigSet, Signal};
 /// The port inside the container.
 const PORT: u16 = 80;
 
-/// Longest wait for a request; a client that sends none is let go.
+/// Read and write timeout; idle clients are disconnected.
 const IO_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Longest head of a request that is read; what is longer is not read to its end.
+/// Maximum request header size; anything beyond it is not read.
 const MAX_HEADER_BYTES: usize = 8 * 1024;
 
-/// Serves until SIGTERM or SIGINT. As pid 1 it would not be ended by them unless it waits for them.
+/// Serves until SIGTERM or SIGINT. PID 1 has no default signal actions, so it waits for them explicitly.
 pub(crate) fn run() -> ! {
     let mut stop_signals = SigSet::empty();
     stop_signals.add(Signal::SIGTERM);
@@ -50,7 +50,7 @@ fn log(text: &str) {
 
 fn serve(listener: &TcpListener) {
     for stream in listener.incoming().flatten() {
-        // A thread for each: one that cannot be made leaves its client without an answer, not the others.
+        // One thread per connection; if spawning fails, only that client gets no response.
         drop(thread::Builder::new().spawn(move || respond(stream)));
     }
 }
@@ -71,7 +71,7 @@ fn respond(mut stream: TcpStream) -> io::Result<()> {
     stream.write_all(format!("{header}{body}").as_bytes())
 }
 
-/// Reads up to the empty line.
+/// Reads the request header, up to the blank line.
 fn read_header(stream: &mut TcpStream) -> io::Result<String> {
     let mut header = Vec::new();
     let mut chunk = [0; 1024];

@@ -1,4 +1,4 @@
-//! What to type instead of words that make no sense, where the parser's own tips do not know it.
+//! Suggestions for invalid command lines that clap's own tips do not cover.
 
 mod other_tools;
 
@@ -10,10 +10,10 @@ use clap::{Command, CommandFactory as _, Error};
 
 use crate::args::Cli;
 
-/// Commands that are named as examples.
+/// Maximum number of additional commands listed as examples in a hint.
 const MAX_EXAMPLES: usize = 3;
 
-/// What to say instead of the parser's own words.
+/// A hint to print instead of clap's error message.
 pub(crate) fn hint(error: &Error, args: &[OsString]) -> Option<String> {
     if error.kind() != ErrorKind::InvalidSubcommand {
         return misplaced(error, args);
@@ -24,7 +24,7 @@ pub(crate) fn hint(error: &Error, args: &[OsString]) -> Option<String> {
     }
 }
 
-/// The commands within commands that an error is about, as its usage line has them.
+/// The subcommand path that an error refers to, taken from its usage line.
 fn path(error: &Error) -> Vec<String> {
     let Some(ContextValue::StyledStr(usage)) = error.get(ContextKind::Usage) else {
         return Vec::new();
@@ -47,7 +47,7 @@ fn path(error: &Error) -> Vec<String> {
     path
 }
 
-/// The error with a usage line that shows what has to be typed. The parser's own also shows what variables have set.
+/// Gives the error a plain usage line; clap's also lists flags set through environment variables.
 pub(crate) fn with_short_usage(mut error: Error) -> Error {
     if error.get(ContextKind::Usage).is_some() {
         let mut root = Cli::command();
@@ -66,7 +66,8 @@ fn usage(command: &mut Command, path: &[String]) -> Option<StyledStr> {
     }
 }
 
-/// Flags on the wrong side of their command, and those of other programs. The parser knows the flags in front of a command only.
+/// Hints for flags on the wrong side of the subcommand, and for other tools' flags. clap knows only the flags
+/// before a subcommand.
 fn misplaced(error: &Error, args: &[OsString]) -> Option<String> {
     if error.kind() != ErrorKind::UnknownArgument {
         return None;
@@ -96,12 +97,12 @@ fn misplaced(error: &Error, args: &[OsString]) -> Option<String> {
     if let Some(command) = command {
         let command = command.to_string_lossy();
         return has(&&cli)
-            .then(|| format!("{flag} stands in front of the command: berth {flag} … {command} …"))
+            .then(|| format!("{flag} must come before the command: berth {flag} … {command} …"))
             .or_else(|| other_tools::flag(&command, flag));
     }
     let commands: Vec<&str> = cli.get_subcommands().filter(has).map(Command::get_name).collect();
     let (first, rest) = commands.split_first()?;
-    let mut text = format!("{flag} stands behind its command: berth {first} {flag} …");
+    let mut text = format!("{flag} must come after its command: berth {first} {flag} …");
     if !rest.is_empty() {
         let more = if rest.len() > MAX_EXAMPLES { ", …" } else { "" };
         let rest: Vec<&str> = rest.iter().take(MAX_EXAMPLES).copied().collect();
@@ -127,7 +128,7 @@ mod tests {
         };
         let hint = check("berth --data-dir /x dev").expect("a flag of some commands");
         assert!(
-            hint.starts_with("--data-dir stands behind its command: berth "),
+            hint.starts_with("--data-dir must come after its command: berth "),
             "{hint}"
         );
         assert_eq!(check("berth --nonsense dev"), None);
@@ -135,7 +136,7 @@ mod tests {
         let hint = check("berth get --ca-file ca.pem /x").expect("a flag of all commands for keys");
         assert_eq!(
             hint,
-            "--ca-file stands in front of the command: berth --ca-file … get …"
+            "--ca-file must come before the command: berth --ca-file … get …"
         );
     }
 }

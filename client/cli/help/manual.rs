@@ -1,5 +1,4 @@
-//! What a package carries besides the binary, out of the command line's own definition: manual pages, completions, and the
-//! settings of the services.
+//! Generates packaging files from the CLI definition: man pages, shell completions and the services' environment file.
 
 use std::collections::HashSet;
 use std::fmt::Write as _;
@@ -14,25 +13,25 @@ use crate::args::Cli;
 use crate::complete;
 use crate::terminal;
 
-/// The word that asks for it.
+/// The hidden subcommand that generates the packaging files.
 pub(crate) const SUBCOMMAND: &str = "__manual";
 
-/// How wide comments are.
+/// Line width of comments in the environment file.
 const WIDTH: usize = 90;
 
-/// What only one of the services can mean: their units say it.
+/// Variables that differ per service and are set in the systemd units instead.
 const PER_SERVICE_VARIABLES: [&str; 2] = ["BERTH_CONFIG", "BERTH_DATA_DIR"];
 
 const ENV_FILE_HEADER: &str = "\
 # Settings of berth.service, berth-store.service and berth-engine.service, as VARIABLE=VALUE.
-# `systemctl restart` of the service makes changes count; running containers stay as they are.
-# What stands here behind a # is the value that holds anyway, or an empty one.
+# `systemctl restart` of the service applies changes; running containers stay as they are.
+# Commented-out lines show the default value, if there is one.
 
-# What is logged: error, warn, info, debug
+# Log level: error, warn, info, debug
 #BERTH_LOG=info
 ";
 
-/// Writes all of it below the directory that the next word names, as it will stand below `/`.
+/// Writes all packaging files under the directory given as the next argument, laid out as under `/`.
 pub(crate) fn run() -> ! {
     let root = std::env::args_os().nth(2).unwrap_or_else(|| ".".into());
     let written = write(root.as_ref());
@@ -56,7 +55,7 @@ fn write(root: &Path) -> anyhow::Result<()> {
     ] {
         let mut script = complete::script(shell);
         if shell == Shell::Zsh {
-            // There the file is what completes, not what says who does.
+            // For zsh the file must be the completion function itself, not a script that registers one.
             script.clear();
             clap_complete::generate(shell, &mut Cli::command(), "berth", &mut script);
         }
@@ -65,7 +64,7 @@ fn write(root: &Path) -> anyhow::Result<()> {
     Ok(fs::write(ensure_dir("etc/default")?.join("berth"), settings())?)
 }
 
-/// Every variable of the servers, with its help and what holds without it.
+/// The environment file: every server variable with its help text and default.
 fn settings() -> String {
     let mut text = ENV_FILE_HEADER.to_owned();
     let mut seen: HashSet<String> = PER_SERVICE_VARIABLES.map(str::to_owned).into();
@@ -89,7 +88,7 @@ fn settings() -> String {
     text
 }
 
-/// Lines of comment, broken between words.
+/// Appends word-wrapped comment lines.
 fn comment(text: &mut String, help: &str) {
     let mut width = 0;
     for word in help.split_whitespace() {

@@ -1,4 +1,4 @@
-//! `drain` and `rebalance`: the scheduler moves the containers, and these commands tell how far it is.
+//! `berth drain` and `berth rebalance`. The scheduler moves the containers; these commands report its progress.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,9 +13,9 @@ use crate::docker::output;
 use crate::exit::{FAILED, Failure, Outcome};
 use crate::terminal::{confirm, note, print, print_line};
 
-/// How often the commands ask how far the moves are.
+/// Poll interval for the progress of container moves.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Looks until a host has told which containers it still has.
+/// Maximum number of polls while waiting for a drained host to report no running containers.
 const FINAL_POLLS: usize = 30;
 
 pub(super) async fn drain(global: &GlobalFlags, args: &DrainArgs) -> Outcome {
@@ -39,7 +39,7 @@ pub(super) async fn drain(global: &GlobalFlags, args: &DrainArgs) -> Outcome {
     }
     let followed = follow_drain(&engine, &name, before).await?;
     let mut rows = engine.placements(None).await?;
-    // The host's own report of what runs there lags behind a move that was just aborted.
+    // The host's own list of running containers is stale right after an aborted move.
     let has_failed = |row: &PlacementRow| {
         if row.host == name {
             row.stays.starts_with("no host fits") || !row.waits.is_empty() && row.stays.is_empty()
@@ -61,7 +61,7 @@ pub(super) async fn drain(global: &GlobalFlags, args: &DrainArgs) -> Outcome {
     Ok(FAILED)
 }
 
-/// Reports each container of a drained host when it has moved or stays. Returns their ids.
+/// Prints, for each container of a drained host, whether it moved or stays. Returns their IDs.
 async fn follow_drain(
     engine: &EngineClient,
     name: &str,
@@ -69,7 +69,7 @@ async fn follow_drain(
 ) -> Result<Vec<String>, Failure> {
     let mut pending: BTreeMap<String, Progress> = BTreeMap::new();
     let mut done = Vec::new();
-    // An earlier command may have begun a move.
+    // An earlier command may already have started a move.
     let origin = format!("moved from {name},");
     let is_leaving = |row: &PlacementRow| {
         row.host == name
@@ -120,7 +120,7 @@ async fn follow_drain(
                         left_volumes_suffix(row)
                     ))?;
                 }
-                // The caller reports it.
+                // The caller reports this failure.
                 None if row.waits.contains(" tries again: ") => {}
                 None => {
                     progress.report(row);
@@ -133,7 +133,7 @@ async fn follow_drain(
     }
 }
 
-/// Why a container does not leave a drained host; none while it may still move.
+/// Why a container cannot leave a drained host; `None` while it may still move.
 fn reason_to_stay<'a>(row: &'a PlacementRow, drained: &HostRow) -> Option<&'a String> {
     let is_stuck = row.waits.contains(" tries again: ")
         || drained.silent.is_some() && !row.waits.ends_with(" to fetch its image");
@@ -141,19 +141,19 @@ fn reason_to_stay<'a>(row: &'a PlacementRow, drained: &HostRow) -> Option<&'a St
     reasons.find(|reason| !reason.is_empty())
 }
 
-/// The end of a line about a move that has left anonymous volumes behind.
+/// Message suffix for a move that left anonymous volumes on the old host.
 fn left_volumes_suffix(row: &PlacementRow) -> String {
     let reason = row.reasons.iter().find(|reason| reason.starts_with(LEFT_DATA));
     reason.map(|reason| format!("; {reason}")).unwrap_or_default()
 }
 
-/// Says whether containers still run on a drained host.
+/// Reports whether containers still run on a drained host.
 async fn report_remaining_containers(engine: &EngineClient, name: &str) -> Outcome {
     let mut running = 0;
     for _ in 0..FINAL_POLLS {
         let drained = find_host(engine, name).await?;
         running = drained.running;
-        // Containers that have failed over no longer count, but a host that is cut off still runs them.
+        // Failed-over containers are no longer counted, but a partitioned host still runs them.
         if drained.silent.is_some() {
             note(&format!(
                 "{name} is drained, but it is silent and may still run containers. It removes those that have moved when it is back"
@@ -185,7 +185,7 @@ async fn find_host(engine: &EngineClient, reference: &str) -> Result<HostRow, Fa
         .ok_or_else(|| Failure::usage(format!("{reference} has left the cluster")))
 }
 
-/// What a container that moves was last said to wait for.
+/// The last wait reason printed for a moving container.
 #[derive(Debug, Default)]
 struct Progress(String);
 
@@ -218,7 +218,7 @@ pub(super) async fn rebalance(global: &GlobalFlags, args: &RebalanceArgs) -> Out
         return Ok(0);
     }
     for one in &moves {
-        // A container may be renamed while it waits for its turn.
+        // A container may be renamed while its move is queued.
         let members = rows.iter().filter(|row| one.names.contains(&row.name));
         let ids: Vec<&String> = members.map(|row| &row.id).chain([&one.id]).collect();
         if !execute_move(&engine, one, &ids).await? {
@@ -228,7 +228,7 @@ pub(super) async fn rebalance(global: &GlobalFlags, args: &RebalanceArgs) -> Out
     Ok(0)
 }
 
-/// Orders a move and waits for its end; false if the containers stay.
+/// Requests a move and waits for it to finish. Returns false if it failed.
 async fn execute_move(engine: &EngineClient, planned: &MoveRow, ids: &[&String]) -> Result<bool, Failure> {
     engine.order_move(planned).await?;
     let (names, mut progress) = (planned.names.join(", "), Progress::default());

@@ -1,7 +1,8 @@
-//! `berth machine`: what docker-machine did, and the machine is a host of the cluster afterwards.
+//! `berth machine`: provisions machines like docker-machine, and joins them to the cluster.
 //!
-//! A driver gives a root shell on the machine (`shell.rs`); everything that happens there is one script (`service.sh`). The records are
-//! in the cluster's store. Keys for ssh and the certificates of docker's client stay with the person who uses them.
+//! A driver provides a root shell on the machine (`shell.rs`); all remote actions are in one script
+//! (`service.sh`). Machine records are in the cluster's store. SSH keys and Docker client certificates stay
+//! with the user.
 
 mod client_files;
 mod create;
@@ -40,8 +41,9 @@ impl Machines {
     async fn read(engine: EngineClient) -> anyhow::Result<Self> {
         let hosts = engine.hosts().await?;
         let own = hosts.into_iter().find(|row| row.is_own);
-        let own = own
-            .context("machines are hosts of a cluster, and this host belongs to none: berth up makes one")?;
+        let own = own.context(
+            "machines are hosts of a cluster, and this host belongs to none: berth up creates one",
+        )?;
         Ok(Self {
             all: engine.machines().await?,
             own_host_id: own.host.id,
@@ -54,7 +56,7 @@ impl Machines {
         found.with_context(|| format!("machine {name:?} does not exist: berth machine ls lists them"))
     }
 
-    /// A machine that this host can work on.
+    /// Finds a machine, rejecting local and virtual machines that belong to another host.
     fn find_manageable(&self, name: &str) -> anyhow::Result<&Machine> {
         let machine = self.find(name)?;
         if machine
@@ -106,7 +108,7 @@ impl Machines {
             MachineCommand::RegenerateCerts { machines, force } => {
                 if force
                     || confirm(
-                        "Certificates that docker's clients have for these machines become void.\n",
+                        "Certificates that docker's clients have for these machines become invalid.\n",
                         "nothing was changed",
                     )?
                 {
@@ -116,7 +118,7 @@ impl Machines {
                 }
             }
             MachineCommand::Upgrade(names) => {
-                // The first failure ends it: the store has to keep its majority.
+                // Stop at the first failure, so that the store keeps its quorum.
                 for name in &names.names {
                     upgrade(self.find_manageable(name)?)
                         .with_context(|| format!("{name} was not upgraded, nor any machine after it"))?;
@@ -129,7 +131,7 @@ impl Machines {
         Ok(0)
     }
 
-    /// Does something for each machine, also after a failure.
+    /// Applies `action` to each machine, continuing after failures.
     fn each(&self, names: &MachineNames, action: impl Fn(&Machine) -> anyhow::Result<()>) -> u8 {
         let failures = names
             .names
@@ -176,7 +178,7 @@ impl Machines {
         let mut removed = self.find_manageable(name).map(drop);
         if removed.is_ok() && is_in_cluster().await? {
             removed = match &machine.driver {
-                // Its containers fail over.
+                // The host's containers fail over to other hosts.
                 MachineDriver::Local { .. } | MachineDriver::Qemu { .. } => {
                     Ok(self.engine.remove_host(&machine.host, true).await?)
                 }
@@ -203,7 +205,7 @@ impl Machines {
     }
 }
 
-/// Runs a program on the terminal; its exit code is ours.
+/// Runs a program attached to the terminal and returns its exit code.
 fn run_interactive(mut command: Command) -> anyhow::Result<u8> {
     let program = command.get_program().to_string_lossy().into_owned();
     let status = command
@@ -262,7 +264,7 @@ fn restart(machine: &Machine) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Replaces the program by this one. The containers run on, and the store answers there again before this returns.
+/// Installs this binary on the machine. Containers keep running; returns once the machine's store responds again.
 fn upgrade(machine: &Machine) -> anyhow::Result<()> {
     let shell = Shell::for_machine(machine)?;
     create::check_compatible(&shell)?;

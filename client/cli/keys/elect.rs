@@ -1,5 +1,5 @@
-//! `berth elect`: one leader among many. The leader module of the server is used where it has one; elsewhere it is a key with
-//! a time to live, which holds the leader's name.
+//! `berth elect`: leader election. Uses the server's leader module if available, otherwise a key with a TTL
+//! that holds the leader's name.
 
 mod key_based;
 mod module_based;
@@ -21,21 +21,21 @@ use berth_discovery::follow::{Debounce, Follower, KeyValueMap, StoreBackoff};
 use key_based::KeyCandidate;
 use module_based::ModuleCandidate;
 
-/// Each leader is printed at once.
+/// Print each new leader immediately.
 const NO_DEBOUNCE: Debounce = Debounce {
     quiet: Duration::ZERO,
     max_delay: Duration::ZERO,
 };
 
-/// One who stands for election.
+/// A candidate in a leader election.
 trait Candidate {
-    /// Waits until this one leads. After a future that was dropped, [`Candidate::step_down`] is needed.
+    /// Waits until this candidate is the leader. If the future is dropped, call [`Candidate::step_down`].
     async fn campaign(&self) -> Result<Lease, Failure>;
 
-    /// Leads longer.
+    /// Renews the leadership lease.
     async fn renew(&self, client: &EtcdClient) -> Renewal;
 
-    /// Lets another one lead; the error is why that has to wait for the end of the time.
+    /// Resigns. On error, leadership is released only when the TTL expires.
     async fn step_down(&self) -> Result<(), String>;
 }
 
@@ -47,7 +47,7 @@ pub(crate) async fn run(session: &Session, args: ElectArgs) -> Outcome {
         has_module = async { has_module(client, &path, &mut StoreBackoff::with_logger(report)).await } => has_module,
         received = signals.next() => return Ok(received.map(|_| 0)?),
     };
-    // The first value there is the leader's name.
+    // The first value under this key is the leader's name.
     let observed = if has_module {
         module_based::queue_directory(&args.key)
     } else {
@@ -63,7 +63,7 @@ pub(crate) async fn run(session: &Session, args: ElectArgs) -> Outcome {
             received = signals.next() => Ok(received.map(|_| 0)?),
         };
     };
-    // The candidate says when the store is away.
+    // The candidate already reports store outages.
     leaders.follower = leaders.follower.silent();
     let (name, ttl) = (name.as_str(), args.ttl);
     if has_module {
@@ -80,7 +80,7 @@ pub(crate) async fn run(session: &Session, args: ElectArgs) -> Outcome {
     }
 }
 
-/// Stands for election and leads, again and again until a signal.
+/// Campaigns and leads in a loop until a signal arrives.
 async fn run_candidate(
     client: &EtcdClient,
     candidate: &impl Candidate,
@@ -94,14 +94,14 @@ async fn run_candidate(
     };
     let stepped_down = tokio::select! {
         stepped_down = timeout(Duration::from_secs(ttl), candidate.step_down()) => stepped_down,
-        // Whoever asks a second time does not want to wait.
+        // A second signal skips the wait.
         _ = signals.next() => return ended,
     };
     let stepped_down = stepped_down.unwrap_or_else(|_| Err("the store does not answer".to_owned()));
-    // A store that refuses the candidate has said why.
+    // If the store rejected the candidate, that error is reported instead.
     if let Some(reason) = stepped_down.err().filter(|_| ended.is_ok()) {
         report(&format!(
-            "{name} keeps its place until its time is over: {reason}"
+            "{name} stays in the election until its TTL expires: {reason}"
         ));
     }
     ended
@@ -124,20 +124,20 @@ async fn lead(
             .keep_alive(async || candidate.renew(&client).await, |_| {})
             .await;
         leaders.shown = None;
-        report(&format!("{name} leads no longer: {loss}"));
+        report(&format!("{name} is no longer the leader: {loss}"));
     }
 }
 
 /// Prints the leaders of an election.
 struct LeaderPrinter {
     follower: Follower,
-    /// The one that was printed last.
+    /// The last leader printed.
     shown: Option<String>,
 }
 
 impl LeaderPrinter {
-    /// Prints one leader after the other. One who stands prints its own name only when it leads: a member that lags may still tell
-    /// of the last time.
+    /// Prints each new leader. A candidate prints its own name only once it has won, because a lagging member
+    /// may still report its previous term.
     async fn observe(&mut self, own: Option<&str>) -> Result<Infallible, Failure> {
         loop {
             let change = self.follower.next().await;
@@ -149,7 +149,7 @@ impl LeaderPrinter {
         }
     }
 
-    /// Prints a leader that is another one than before.
+    /// Prints the leader if it has changed.
     fn show(&mut self, leader: Option<&str>) -> Result<(), Failure> {
         if let Some(leader) = leader
             && self.shown.as_deref() != Some(leader)
@@ -161,7 +161,7 @@ impl LeaderPrinter {
     }
 }
 
-/// The places of a queue have names in their order.
+/// The value at the front of the queue, whose keys sort in queue order.
 fn first_value(files: &KeyValueMap) -> Option<&str> {
     files.values().next().map(String::as_str)
 }

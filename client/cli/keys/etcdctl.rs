@@ -1,5 +1,4 @@
-//! The command line of etcdctl's v2 API: what a script written for it says is done in the same words, with the same
-//! output and the same exit codes.
+//! etcdctl v2 emulation: existing scripts get the same arguments, output and exit codes.
 
 mod commands;
 mod flags;
@@ -22,25 +21,25 @@ use crate::exit::{Failure, Outcome};
 use crate::keys::kv::{self, ConnectionConfig, DirRequest, KeyFormat, Session};
 use crate::terminal::{note, print, report};
 
-/// The etcdctl that this one follows. Scripts look at it to choose flags.
+/// The emulated etcdctl version. Scripts check it to choose flags.
 const VERSION: &str = "3.4.23";
 
-/// Exit code of a command that does not exist.
+/// Exit code for an unknown command.
 const NO_SUCH_COMMAND: u8 = 3;
 
-/// Longest wait for one member, as etcdctl has it.
+/// Default timeout per member, as in etcdctl.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Longest wait for a command other than a watch, as etcdctl has it.
+/// Default timeout for a command other than a watch, as in etcdctl.
 const DEFAULT_TOTAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 const DEFAULT_ENDPOINTS: &str = "http://127.0.0.1:2379,http://127.0.0.1:4001";
 
-/// Does what a command line of etcdctl says; returns the exit code.
+/// Runs an etcdctl command line and returns the exit code.
 pub(crate) fn run(args: &[OsString]) -> u8 {
     execute(args).unwrap_or_else(|Failure { code, error }| {
         if let Some(error) = error {
-            // The words are etcdctl's, and those have no name in front.
+            // etcdctl prints its errors without a program name prefix.
             note(&format!("{error:#}"));
         }
         code
@@ -122,7 +121,7 @@ fn run_command(global: &FlagValues, name: &str, rest: &[String]) -> Outcome {
     runtime.block_on(invocation.execute(session, sync))
 }
 
-/// The connection that the flags and the environment ask for.
+/// Builds the store session from the flags and environment variables.
 fn session(global: &FlagValues) -> Result<Session, Failure> {
     let domain = global
         .text("discovery-srv")
@@ -169,7 +168,7 @@ fn session(global: &FlagValues) -> Result<Session, Failure> {
     Session::for_etcdctl(connection, output_format)
 }
 
-/// Of what records named, members without TLS count only where that is wished: anybody may have made the records.
+/// Drops SRV-discovered endpoints without TLS unless `insecure` is set, because DNS records can be forged.
 fn filter_insecure_endpoints(discovered: &str, insecure: bool) -> String {
     let is_allowed = |url: &&str| {
         let is_allowed = insecure || url.starts_with("https://");
@@ -185,7 +184,7 @@ fn filter_insecure_endpoints(discovered: &str, insecure: bool) -> String {
         .join(",")
 }
 
-/// A command with its flags and its other words.
+/// A command with its flags and positional arguments.
 struct Invocation {
     spec: &'static CommandSpec,
     flags: FlagValues,
@@ -200,7 +199,7 @@ impl Invocation {
         if self.spec.name == "member" {
             return self.member(session, sync).await;
         }
-        // The health is that of the members, and asking one of them for the list is part of it.
+        // `cluster-health` fetches the member list itself, as part of the check.
         if sync && self.spec.name != "cluster-health" {
             session.sync().await?;
         }
@@ -225,7 +224,8 @@ impl Invocation {
         self.flags.positive_number("ttl")
     }
 
-    /// An index that a key must have; 0 is none, and a negative one wraps around, as etcdctl has it.
+    /// The index for a compare-and-swap or compare-and-delete. As in etcdctl, 0 means unset and a negative
+    /// value wraps around.
     fn index(&self, flag: &str) -> Option<u64> {
         let index = self.flags.number(flag).cast_unsigned();
         (index != 0).then_some(index)

@@ -1,4 +1,4 @@
-//! The commands on keys, under the name of berth and under etcdctl's: what they ask, what they print, how they end.
+//! Key-value commands shared by `berth` and the etcdctl emulation: requests, output and exit codes.
 
 mod endpoint_filter;
 pub(crate) mod exec;
@@ -22,14 +22,14 @@ use crate::terminal::print;
 
 pub(crate) use session::{CliStyle, ConnectionConfig, KeyFormat, Session};
 
-/// What is to become of a directory.
+/// The kind of directory write: `mkdir`, `setdir` or `updatedir`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DirRequest {
-    /// It must not be there.
+    /// The directory must not exist.
     Create,
-    /// It, or a file in its place, may be there.
+    /// The directory, or a key with its name, may already exist.
     Set,
-    /// It must be there.
+    /// The directory must exist.
     Update,
 }
 
@@ -135,7 +135,7 @@ pub(crate) async fn ls(session: &Session, args: LsArgs) -> Outcome {
     Ok(0)
 }
 
-/// A key itself, or everything below a directory in the order of the store.
+/// Lists a single key, or a directory's contents in the order the store returned them.
 fn listing(node: &Node, slash: bool) -> String {
     fn list(nodes: &[Node], slash: bool, text: &mut String) {
         for node in nodes {

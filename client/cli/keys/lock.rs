@@ -1,5 +1,5 @@
-//! `berth lock`: holds a lock of the store while a command runs. The lock module of the server is used where it has
-//! one; elsewhere in-order keys with a time to live are the queue.
+//! `berth lock`: holds a distributed lock while a command runs. Uses the server's lock module if available,
+//! otherwise a queue of in-order keys with a TTL.
 
 mod key_based;
 mod module_based;
@@ -21,22 +21,22 @@ use berth_discovery::follow::StoreBackoff;
 use key_based::KeyQueue;
 use module_based::ModuleQueue;
 
-/// The variable by which a command knows its lock. Later holders have larger numbers.
+/// Environment variable that gives the command its lock index (a fencing token). Later holders get larger values.
 const LOCK_INDEX_ENV: &str = "BERTH_LOCK_INDEX";
 
-/// A place in the queue of a lock, which the first one holds.
+/// This process's entry in a lock's wait queue. The first entry holds the lock.
 trait LockQueue {
-    /// Waits until this process holds the lock. After a future that was dropped, [`LockQueue::release`] is needed.
+    /// Waits until this process holds the lock. If the future is dropped, call [`LockQueue::release`].
     async fn acquire(&self) -> Result<HeldLock, Failure>;
 
-    /// Holds the place longer.
+    /// Renews the queue entry's TTL.
     async fn renew(&self, client: &EtcdClient) -> Renewal;
 
-    /// Gives up the place, if there is one; the error is why it stays until its time is over.
+    /// Removes the queue entry, if any. On error, it remains until its TTL expires.
     async fn release(&self) -> Result<(), String>;
 }
 
-/// The lock is held.
+/// An acquired lock.
 struct HeldLock {
     index: String,
     lease: Lease,
@@ -66,16 +66,16 @@ pub(crate) async fn run(session: &Session, args: LockArgs) -> Outcome {
     }
 }
 
-/// Whose place it is. To a queue two with one name are the same, so no other process may ever have it.
+/// A unique name for this process's queue entry. The queue treats equal names as the same owner.
 fn unique_owner_name() -> std::io::Result<String> {
     let random = RandomState::new().hash_one(Instant::now());
     let host = nix::unistd::gethostname()?;
     let process = std::process::id();
-    // People who look at the queue see where its places come from.
+    // Host name and PID let operators see who is in the queue.
     Ok(format!("{}:{process}:{random:016x}", host.to_string_lossy()))
 }
 
-/// Takes the lock, holds it for what was asked for, and lets go of it.
+/// Acquires the lock, holds it for the command or until a signal, and releases it.
 async fn run_with_lock(
     queue: &impl LockQueue,
     client: &EtcdClient,
@@ -86,14 +86,14 @@ async fn run_with_lock(
         lock = queue.acquire() => lock?,
         received = signals.next() => {
             let code = received?.exit_code();
-            // It may be the holder, and not know it yet.
+            // The lock may have been granted without the response having arrived.
             release(queue, signals, Duration::from_secs(args.ttl)).await;
             return Ok(code);
         }
     };
     let last = Cell::new(lock.lease);
     let held = hold(queue, client, args, &lock, &last, signals).await;
-    // What is over by now is left alone: it may take long to reach a store that could not be reached.
+    // Skip the release if the lease has run out: the store was unreachable, so trying could take long.
     let left = last.get().kill_deadline().remaining();
     if !left.is_zero() {
         release(queue, signals, left).await;
@@ -101,7 +101,7 @@ async fn run_with_lock(
     held
 }
 
-/// Holds the lock while the command runs, or until a signal. Notes each renewal in `last`.
+/// Holds the lock while the command runs, or until a signal. Records each renewal in `last`.
 async fn hold(
     queue: &impl LockQueue,
     client: &EtcdClient,
@@ -137,7 +137,7 @@ async fn hold(
             }
             received = signals.next() => child.forward_signal(received?),
             reason = &mut keep_alive, if loss.is_none() => {
-                // The end of its time is known to whoever guards the command.
+                // The command's supervisor already enforces lease expiry on its own.
                 if reason == LeaseLoss::Gone {
                     child.notify_lease_lost();
                 }
@@ -147,16 +147,16 @@ async fn hold(
     }
 }
 
-/// Gives up a place at once instead of at the end of its time.
+/// Releases the lock or queue entry now instead of letting its TTL expire.
 async fn release(queue: &impl LockQueue, signals: &mut Signals, limit: Duration) {
     signals.discard_pending();
     let left = tokio::select! {
         left = tokio::time::timeout(limit, queue.release()) => left,
-        // Whoever asks a second time does not want to wait.
+        // A second signal skips the wait.
         _ = signals.next() => return,
     };
     if let Err(why) = left.unwrap_or_else(|_| Err("the store does not answer".to_owned())) {
-        report(&format!("the lock stays until its time is over: {why}"));
+        report(&format!("the lock stays until its TTL expires: {why}"));
     }
 }
 

@@ -1,4 +1,5 @@
-//! The lock and leader modules of a store, `/mod/v2/…`: each answers with a line of text. etcd had them up to version 0.4.
+//! Client for the lock and leader modules (`/mod/v2/…`), which respond with one line of text. etcd had them
+//! up to version 0.4.
 
 use std::time::Duration;
 
@@ -12,29 +13,30 @@ use crate::terminal::report;
 use berth_discovery::error_codes::{FIRST_RAFT_ERROR, KEY_NOT_FOUND};
 use berth_discovery::follow::StoreBackoff;
 
-/// Longest wait in a queue: a module answers only when the turn has come. After it the same place is asked for again.
+/// Timeout of an acquire request, which blocks until the lock is granted. The request is then resent for the
+/// same queue entry.
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// After a failure another member is asked at once, unless the last failure is younger than this.
+/// After a failure, retry on another member immediately, unless the previous failure was within this window.
 const BACKOFF_WINDOW: Duration = Duration::from_secs(1);
 
-/// What holds while the store is away.
+/// Status shown to the user while the store is unreachable.
 pub(crate) const OUTAGE_STATUS: &str = "waiting";
 
-/// What a module says when a limit on the wait has passed. The place in the queue is gone then.
+/// A module's response when the acquire timeout expires, which also removes the queue entry.
 const ACQUIRE_TIMED_OUT_MESSAGE: &str = "the lock was not free in time";
 
-/// What a module said.
+/// The result of a lock or leader module request.
 pub(crate) enum ModuleReply {
     Done(String),
-    /// It does not know the place in the queue, or no longer.
+    /// The queue entry does not exist or has expired.
     Gone,
-    /// It could not be asked, for this reason.
+    /// The store is unavailable, with the reason.
     Unavailable(String),
     Rejected(Failure),
 }
 
-/// Asks a module for something.
+/// Sends a request to the lock or leader module.
 pub(crate) async fn call_module(client: &EtcdClient, method: Method, path: &str) -> ModuleReply {
     match client.request(method, path).await {
         Ok(response) => parse_reply(&response),
@@ -42,8 +44,8 @@ pub(crate) async fn call_module(client: &EtcdClient, method: Method, path: &str)
     }
 }
 
-/// Waits in a queue until the turn has come; gives the index of the place, and since when it is held for `ttl` seconds. `request` has
-/// the name of the place in it, so that asking again is no second place.
+/// Blocks until the lock is acquired. Returns the queue entry's index and a lease of `ttl` seconds. `request`
+/// includes the owner's name, so retries are idempotent.
 pub(crate) async fn acquire(
     client: &EtcdClient,
     method: Method,
@@ -59,7 +61,8 @@ pub(crate) async fn acquire(
             ModuleReply::Done(index) => {
                 retry.reset();
                 let lease = Lease::new(ttl, sent);
-                // It is held from some moment of the wait on. After a long one the next request is answered at once, and renews it.
+                // The TTL started at an unknown time during the wait. After a long wait, repeat the request:
+                // it returns immediately and renews the lock.
                 if lease.is_fresh() {
                     return Ok((index, lease));
                 }
@@ -70,7 +73,7 @@ pub(crate) async fn acquire(
                 let last = last_failure.replace(now);
                 if last.is_some_and(|last| now < last + BACKOFF_WINDOW) {
                     retry.wait_with_reason(OUTAGE_STATUS, &reason).await;
-                    // Says when the store is back: the turn may come much later.
+                    // Probe so that recovery is reported now; acquiring the lock may take much longer.
                     has_module(client, request, &mut retry).await;
                 }
             }
@@ -79,7 +82,7 @@ pub(crate) async fn acquire(
     }
 }
 
-/// Whether the store has the module of a path. Waits until the store is there.
+/// Whether the store serves the module at `path`. Retries until the store is reachable.
 pub(crate) async fn has_module(client: &EtcdClient, path: &str, retry: &mut StoreBackoff) -> bool {
     loop {
         let reply = match client.request(Method::GET, path).await {
@@ -92,7 +95,7 @@ pub(crate) async fn has_module(client: &EtcdClient, path: &str, retry: &mut Stor
         };
         match reply {
             ModuleReply::Unavailable(reason) => retry.wait_with_reason(OUTAGE_STATUS, &reason).await,
-            // Who may not read a queue may still stand in it, and gets the refusal there.
+            // A user without read permission may still be allowed to queue; if not, that request fails.
             ModuleReply::Done(_) | ModuleReply::Gone | ModuleReply::Rejected(_) => {
                 retry.reset();
                 return true;
@@ -116,7 +119,7 @@ fn parse_reply(response: &Answer) -> ModuleReply {
     if response.status.is_success() {
         return ModuleReply::Done(text);
     }
-    // As the store writes its refusals: the number comes first.
+    // The store's error text starts with the error code.
     let number = text.split_once(':').and_then(|(number, _)| number.parse().ok());
     match number {
         Some(KEY_NOT_FOUND) => ModuleReply::Gone,
@@ -131,7 +134,7 @@ fn parse_reply(response: &Answer) -> ModuleReply {
     }
 }
 
-/// Logins and parameters are refused with a document.
+/// Formats an error body for display. Authentication and parameter errors arrive as JSON.
 fn format_error_body(text: String) -> String {
     let Ok(document) = serde_json::from_str::<ErrorBody>(&text) else {
         return text;
@@ -147,7 +150,7 @@ fn format_error_body(text: String) -> String {
 }
 
 impl ModuleReply {
-    /// For who gives a place up: the error is why it stays.
+    /// Interprets the reply to a release request. An error means that the queue entry remains.
     pub(crate) fn into_release_result(self) -> Result<(), String> {
         match self {
             Self::Done(_) | Self::Gone => Ok(()),

@@ -1,5 +1,5 @@
-//! `berth export` and `berth import --keys`: keys as JSON lines, from and to any server of the v2 API. Neither holds
-//! more in memory than one directory's listing or a few lines. Other JSON is read whole.
+//! `berth export` and `berth import --keys`: keys as JSON Lines, from and to any v2 API server. Both stream,
+//! buffering at most one directory listing or a few lines. Other JSON input is read into memory in full.
 
 mod batch;
 mod documents;
@@ -25,26 +25,26 @@ use crate::terminal::note;
 use batch::Batch;
 use berth_discovery::error_codes::{KEY_EXISTS, KEY_NOT_FOUND};
 
-/// Longest line that is read. The rest of a longer one is skipped, and the line is reported as bad.
+/// Maximum input line length. A longer line is skipped and reported as invalid.
 const MAX_LINE_BYTES: u64 = 16 * 1024 * 1024;
 
-/// Requests that are under way at the same time. At the bound the next line waits for one of them.
+/// Maximum number of in-flight writes. At the limit, the next line waits.
 const MAX_CONCURRENT_WRITES: usize = 32;
 
-/// So many keys of an import are written one by one as their lines come; further ones are gathered in batches.
+/// Number of keys written individually, as they are read, before an import switches to batches.
 const UNBATCHED_KEYS: usize = 1000;
 
-/// Bad lines that are named one by one; the sum at the end counts all of them.
+/// Maximum number of failed lines reported individually. The summary counts all of them.
 const MAX_REPORTED_ERRORS: usize = 1000;
 
-/// What people may have instead.
+/// Hint shown when the input format is not recognized.
 const INPUT_FORMAT_HINT: &str =
-    "`berth import --keys` reads what `berth export` writes, and answers of /v2/keys";
+    "`berth import --keys` reads what `berth export` writes, and responses from /v2/keys";
 
-/// The number of a key that has no line of its own.
+/// Placeholder line number for keys from input that is not line-based.
 const NO_LINE: u64 = 0;
 
-/// One key or directory.
+/// One line of an export: a key or a directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(
     rename_all = "camelCase",
@@ -71,20 +71,20 @@ impl ExportLine {
             key: node.key.clone(),
             value: if node.dir { None } else { node.value.clone() },
             dir: node.dir,
-            // What is about to go has a second left: no TTL would mean for ever.
+            // Round an expiring key's TTL up to one second; omitting it would make the key permanent.
             ttl: node.ttl.map(|ttl| u64::try_from(ttl).unwrap_or(1).max(1)),
             created_index: node.created_index,
             modified_index: node.modified_index,
         }
     }
 
-    /// Reads a line, with every key below `prefix`.
+    /// Parses a line and prepends `prefix` to its key.
     fn parse(text: &str, prefix: &str) -> Result<Self, String> {
         let line: Self = serde_json::from_str(text).map_err(|error| describe_json_error(&error))?;
         line.validate_with_prefix(prefix)
     }
 
-    /// The line as it will be written, if it can be.
+    /// Validates the line and prepends `prefix` to its key.
     fn validate_with_prefix(mut self, prefix: &str) -> Result<Self, String> {
         if !self.key.starts_with('/') || self.key.trim_matches('/').is_empty() {
             return Err(format!("key {:?} is not below /", self.key));
@@ -105,17 +105,17 @@ impl ExportLine {
     }
 }
 
-/// What is wrong with JSON, without the place.
+/// Describes a JSON error, without its line and column.
 fn describe_json_error(error: &serde_json::Error) -> String {
     if error.is_eof() {
-        return "it ends in the middle".to_owned();
+        return "unexpected end of input".to_owned();
     }
     let text = error.to_string();
     let what = text
         .rsplit_once(" at line ")
         .map_or(text.as_str(), |(what, _)| what);
     if error.is_syntax() {
-        format!("it is no JSON: {what}")
+        format!("invalid JSON: {what}")
     } else {
         what.to_owned()
     }
@@ -176,7 +176,7 @@ struct Export<'a> {
 }
 
 impl Export<'_> {
-    /// Writes a key with everything below it, parents in front of their children.
+    /// Exports a key recursively, parents before children.
     async fn export_subtree(&mut self, key: &str) -> Result<(), Failure> {
         let root = self
             .list(key)
@@ -185,7 +185,7 @@ impl Export<'_> {
         if !root.key.trim_matches('/').is_empty() {
             self.write(&root)?;
         }
-        // Directories that are still to be listed, the next one last.
+        // Stack of directories still to be listed.
         let mut waiting = self.write_listing(root.nodes)?;
         while let Some(key) = waiting.pop() {
             match self.list(&key).await {
@@ -207,7 +207,7 @@ impl Export<'_> {
         Ok(self.session.client().send(&call).await?.event.node)
     }
 
-    /// Writes the nodes of one listing and returns the directories among them, the first one last.
+    /// Writes the nodes of one listing and returns its subdirectories in reverse order.
     fn write_listing(&mut self, nodes: Vec<Node>) -> Result<Vec<String>, Failure> {
         let mut directories = Vec::new();
         for node in nodes {
@@ -244,7 +244,7 @@ pub(crate) async fn import(session: &Session, args: ImportCommandArgs) -> Outcom
     let first_bytes = input.fill_buf().map_err(|error| file_error(path, error))?;
     let input: Box<dyn BufRead> =
         if first_bytes.starts_with(&[0xff, 0xfe]) || first_bytes.starts_with(&[0xfe, 0xff]) {
-            // Text of two bytes a letter has no lines before it is read.
+            // UTF-16 input must be decoded before it can be split into lines.
             let mut all = Vec::new();
             input
                 .read_to_end(&mut all)
@@ -276,7 +276,7 @@ pub(crate) async fn import(session: &Session, args: ImportCommandArgs) -> Outcom
     Ok(if import.summary.failed > 0 { FAILED } else { 0 })
 }
 
-/// What became of the lines.
+/// Counts of written, skipped and failed lines.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct ImportSummary {
     keys: u64,
@@ -286,7 +286,7 @@ struct ImportSummary {
 }
 
 impl ImportSummary {
-    /// Not one line was a key.
+    /// Whether every line failed, which suggests the wrong input format.
     fn all_failed(&self) -> bool {
         self.failed > 0 && self.keys + self.directories + self.skipped == 0
     }
@@ -299,7 +299,7 @@ impl ImportSummary {
     }
 }
 
-/// What became of one line.
+/// The result of importing one line.
 #[derive(Debug)]
 enum LineResult {
     Written,
@@ -313,10 +313,10 @@ struct Import<'a> {
     skip_existing: bool,
     bar: ProgressBar,
     writes: JoinSet<Vec<(u64, String, LineResult)>>,
-    /// Lines that are not sent yet.
+    /// Lines not yet sent.
     batch: Batch,
     singles_left: usize,
-    /// The keys of `writes` and `batch`: two lines of one key keep their order.
+    /// Keys in `writes` or `batch`, tracked so that writes to the same key stay in order.
     pending_keys: HashSet<String>,
     summary: ImportSummary,
 }
@@ -332,7 +332,7 @@ impl Import<'_> {
             self.bar.set_position(number);
             let line = match text {
                 Ok(text) if text.trim().is_empty() => continue,
-                // Editors on Windows begin a file with a mark.
+                // Windows editors may add a byte order mark.
                 Ok(text) => ExportLine::parse(text.trim_start_matches('\u{feff}'), prefix),
                 Err(reason) => Err(reason.to_owned()),
             };
@@ -344,7 +344,7 @@ impl Import<'_> {
         self.finish().await
     }
 
-    /// Reads a text whose lines are no keys. One that cannot be read to its end changes nothing.
+    /// Imports JSON that is not line-based. Writes nothing unless the whole input parses.
     async fn import_document(&mut self, input: impl BufRead, prefix: &str) -> Result<(), Failure> {
         let mut text = Vec::new();
         input
@@ -381,7 +381,7 @@ impl Import<'_> {
 
     async fn put(&mut self, number: u64, line: ExportLine) -> Result<(), Failure> {
         if line.dir {
-            // The lines below it must find it there, with its TTL.
+            // The directory must exist, with its TTL, before its children are written.
             self.finish().await?;
             let written = write_directory(self.session, &line, self.skip_existing).await;
             if matches!(written, LineResult::Written) {
@@ -401,7 +401,7 @@ impl Import<'_> {
         Ok(())
     }
 
-    /// Begins to write the lines that were gathered.
+    /// Starts writing the current batch.
     async fn send(&mut self) -> Result<(), Failure> {
         if !self.batch.is_empty() {
             self.drain(MAX_CONCURRENT_WRITES - 1).await?;
@@ -418,7 +418,7 @@ impl Import<'_> {
         self.drain(0).await
     }
 
-    /// Waits until no more than `left` writes are under way.
+    /// Waits until at most `left` writes are in flight.
     async fn drain(&mut self, left: usize) -> Result<(), Failure> {
         while self.writes.len() > left {
             let Some(ended) = self.writes.join_next().await else {
@@ -449,7 +449,7 @@ impl Import<'_> {
     }
 }
 
-/// The next line without its end, or why it cannot be read as one; `None` at the end of the input.
+/// The next line without its newline, or the reason it is invalid; `None` at EOF.
 fn next_line(input: &mut impl BufRead) -> io::Result<Option<Result<String, &'static str>>> {
     let mut bytes = Vec::new();
     if input
@@ -514,12 +514,12 @@ async fn write_directory(session: &Session, line: &ExportLine, skip_existing: bo
         .await
     {
         Ok(response) if !response.event.node.dir => {
-            return LineResult::Rejected("a key is where the directory belongs".to_owned());
+            return LineResult::Rejected("a key already exists at the directory's path".to_owned());
         }
         Ok(_) => {}
         Err(failures) => return classify_write_failure(failures),
     }
-    // Without a TTL there is nothing to change in a directory that is there, unless it would go.
+    // The directory exists. Update it even if the line has no TTL, to clear an existing one.
     if skip_existing {
         return LineResult::Skipped;
     }

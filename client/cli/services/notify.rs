@@ -1,4 +1,4 @@
-//! `berth notify`: tells a command or a URL when instances of services have gone, and when the store has lost its majority.
+//! `berth notify`: runs a command or calls a webhook when service instances disappear or the store loses quorum.
 
 mod departures;
 mod receiver;
@@ -22,31 +22,31 @@ use berth_discovery::follow::{Debounce, Follower};
 use berth_discovery::services::check_quorum;
 use departures::{Departure, DepartureTracker};
 
-/// What goes together is told together: a host with all its instances, say.
+/// Debounce, so that related changes, such as the loss of a host's instances, form one notification.
 const DEBOUNCE: Debounce = Debounce {
     quiet: Duration::from_secs(1),
     max_delay: Duration::from_secs(3),
 };
 
-/// Most notices of one document; it says how many there are beyond them.
+/// Maximum number of notices per payload. Further ones are only counted.
 const MAX_NOTICES: usize = 100;
 
-/// Most documents that wait for a receiver that does not answer. What happens then is told in the next one.
+/// Maximum number of payloads queued for an unresponsive receiver. Later events accumulate in the next payload.
 const MAX_QUEUED_BATCHES: usize = 16;
 
-/// How long a receiver has after the command was told to end, so that what has happened is told. A second signal ends it at once.
+/// Time allowed at shutdown to deliver pending notices. A second signal skips the wait.
 const SHUTDOWN_FLUSH_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Time between two questions that only a majority of the store can answer.
+/// Interval between quorum reads that probe the store.
 const QUORUM_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Longest wait for such an answer.
+/// Timeout of one quorum probe.
 const QUORUM_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Without an answer for so long the majority is lost. The election of a new leader takes less.
+/// Quorum counts as lost after this long without a successful probe. A leader election takes less.
 const QUORUM_LOSS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// One thing that has happened.
+/// One timestamped event in a notification.
 #[derive(Debug, Serialize)]
 struct Notice<'a> {
     time: String,
@@ -61,15 +61,15 @@ enum NoticeEvent {
     Store { reason: String },
 }
 
-/// What a receiver gets. Chat programs show the text.
+/// The JSON payload sent to a receiver. Chat webhooks display `text`.
 #[derive(Debug, Serialize)]
 struct NotifyPayload<'a> {
     text: String,
     notices: Vec<Notice<'a>>,
-    /// Those that happened as well.
+    /// Number of further events omitted from this payload.
     #[serde(skip_serializing_if = "is_none")]
     more: usize,
-    /// Those before them that nobody took.
+    /// Number of earlier notices that could not be delivered.
     #[serde(skip_serializing_if = "is_none")]
     lost: usize,
 }
@@ -79,7 +79,7 @@ fn is_none(count: &usize) -> bool {
     *count == 0
 }
 
-/// What is told in one document.
+/// The events for one notification.
 #[derive(Debug, Default)]
 struct NoticeBatch {
     events: Vec<NoticeEvent>,
@@ -116,7 +116,7 @@ pub(crate) async fn run(session: &Session, args: NotifyArgs) -> Outcome {
     }
     let last = async {
         if !batch.events.is_empty() {
-            // Without a receiver that is seen below.
+            // Sending fails only if the delivery task has exited, which is handled below.
             drop(sender.send(batch).await);
         }
         drop(sender);
@@ -128,7 +128,7 @@ pub(crate) async fn run(session: &Session, args: NotifyArgs) -> Outcome {
     };
     if !delivered {
         receiver.abort();
-        report("notices are lost: the receiver has not taken them");
+        report("notices are lost: the receiver did not accept them");
     }
     Ok(0)
 }
@@ -146,7 +146,7 @@ impl NoticeBatch {
         self.events.len() + self.more
     }
 
-    /// For a receiver that did not take so many notices before.
+    /// Builds the JSON payload. `lost` is the number of earlier notices that this receiver missed.
     fn document(&self, lost: usize) -> String {
         let now = OffsetDateTime::now_utc();
         let now = now.replace_nanosecond(0).unwrap_or(now);
@@ -168,7 +168,7 @@ impl NoticeBatch {
             more: self.more,
             lost,
         };
-        // Texts and numbers only: always a document.
+        // Serializing strings and numbers cannot fail.
         serde_json::to_string(&document).unwrap_or_default()
     }
 }
@@ -197,10 +197,10 @@ impl NoticeEvent {
     }
 }
 
-/// Asks what only a majority of the store can answer.
+/// Detects quorum loss with periodic quorum reads.
 struct QuorumMonitor {
     store: EtcdClient,
-    /// A key that need not be there.
+    /// The key to read; it need not exist.
     key: String,
     last_success: Instant,
     is_reported: bool,
@@ -216,7 +216,7 @@ impl QuorumMonitor {
         }
     }
 
-    /// Returns when the majority is lost, once for each time, with the reason.
+    /// Waits until quorum is lost and returns the error. Fires once per outage.
     async fn lost(&mut self) -> String {
         loop {
             match check_quorum(&self.store, &self.key).await {

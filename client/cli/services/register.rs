@@ -1,5 +1,5 @@
-//! `berth register`: processes that are no containers, found as those are. The announcer keeps their keys; here it is told which
-//! of them run and work.
+//! `berth register`: makes non-container processes discoverable like containers. This module feeds their
+//! health to the announcer, which maintains their keys.
 
 mod file;
 mod health;
@@ -26,15 +26,15 @@ use crate::terminal::{StopSignals, report};
 use berth_discovery::announce::{Announcer, KeysAtShutdown, RegisteredKeys};
 use registry::LocalRegistry;
 
-/// Longest time that a signal waits until the keys are gone. What is left goes by its time to live.
+/// Timeout for deleting the keys after a signal. Remaining keys expire by TTL.
 const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Time between two looks whether the file of services has changed.
+/// Poll interval for the services file.
 const FILE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn run(session: &Session, args: RegisterArgs) -> Outcome {
     let services = services(&args).map_err(Failure::usage)?;
-    // Beside the output of a command only what is wrong is told.
+    // When wrapping a command, log only warnings and errors alongside its output.
     log::to_stderr_at(if args.command.is_empty() {
         log::Level::Info
     } else {
@@ -69,7 +69,7 @@ pub(crate) async fn run(session: &Session, args: RegisterArgs) -> Outcome {
                 let received = received?;
                 let is_terminating = matches!(received.signal, Signal::SIGINT | Signal::SIGTERM | Signal::SIGQUIT);
                 if let Some(keys) = keys.take_if(|_| is_terminating) {
-                    // Whoever asks a second time does not want to wait.
+                    // A second signal skips the wait.
                     tokio::select! {
                         () = keys.deregister() => {}
                         _ = signals.next() => {}
@@ -78,7 +78,7 @@ pub(crate) async fn run(session: &Session, args: RegisterArgs) -> Outcome {
                 child.forward_signal(received);
             }
             failure = follow(&mut registry, args.file.as_deref()), if keys.is_some() => {
-                // The command goes on as it is registered.
+                // The command keeps running with its current registration.
                 if let Err(Failure { error: Some(error), .. }) = failure {
                     report(&format!("{error:#}"));
                 }
@@ -94,15 +94,15 @@ fn services(args: &RegisterArgs) -> Result<Vec<ServiceFlags>, String> {
     }
 }
 
-/// Keeps the list of what works up to date, and reads the file anew when it has changed. It ends only when signals cannot be
-/// waited for.
+/// Keeps service health up to date and reloads the services file on change. Returns only if the signal
+/// handler cannot be installed.
 async fn follow(registry: &mut LocalRegistry, file: Option<&Path>) -> Outcome {
     let Some(file) = file else {
         registry.follow().await;
         return Ok(0);
     };
     let mut sighup = signal(SignalKind::hangup())?;
-    // The first look reads it again: it may have changed since.
+    // Force a reload on the first poll, because the file may have changed since startup.
     let mut last_stamp = None;
     loop {
         tokio::select! {
@@ -118,7 +118,7 @@ async fn follow(registry: &mut LocalRegistry, file: Option<&Path>) -> Outcome {
     }
 }
 
-/// What is another one when somebody has saved a file.
+/// Inode, size and mtime of a file, for change detection.
 type FileStamp = Option<(u64, u64, i64, i64)>;
 
 fn stamp(file: &Path) -> FileStamp {
@@ -132,7 +132,7 @@ async fn changed(file: &Path, last_stamp: FileStamp) {
     }
 }
 
-/// The announcer at work.
+/// Handle to the running announcer task.
 struct AnnouncerHandle {
     announcer: JoinHandle<()>,
     stop: oneshot::Sender<KeysAtShutdown>,
@@ -144,7 +144,7 @@ impl AnnouncerHandle {
         args: &RegisterArgs,
         registrations: watch::Receiver<berth_wire::registration::Registrations>,
     ) -> Self {
-        // The next process does without a list: what one that was killed has left goes with its lease.
+        // The key list is not persisted: keys left by a killed process expire with its lease.
         let registered = RegisteredKeys::in_memory();
         let store = session.client().clone();
         let announcer = Announcer::new(store, &args.prefix, args.ttl, None, registered)
@@ -156,10 +156,10 @@ impl AnnouncerHandle {
         }
     }
 
-    /// Takes the keys away.
+    /// Stops the announcer and deletes its keys.
     async fn deregister(self) {
         let Self { announcer, stop } = self;
-        // One that has ended has none.
+        // Sending fails only if the announcer has exited, in which case it holds no keys.
         let _ = stop.send(KeysAtShutdown::Delete);
         if timeout(DEREGISTER_TIMEOUT, announcer).await.is_err() {
             report("the store does not answer, the keys are left to their time to live");

@@ -1,4 +1,4 @@
-//! `berth template`: files made of keys and services, put in their places whole, and told to whoever reads them.
+//! `berth template`: renders files from keys and services, replaces them atomically and runs reload commands.
 
 mod atomic_file;
 mod commands;
@@ -37,23 +37,23 @@ use jobs::{Job, jobs};
 use reader::StoreReader;
 use source::ParsedTemplate;
 
-/// Longest time of a command that checks or reloads.
+/// Timeout of a check or reload command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Why a text was not made.
+/// Why a template could not be rendered.
 enum RenderError {
-    /// The template, or what it reads.
+    /// The template or the data it reads is invalid.
     Invalid(String),
-    /// The store did not answer.
+    /// The store is unreachable.
     StoreUnavailable(SdkError),
 }
 
-/// One template and what became of it.
+/// A template job and its last result.
 struct JobState {
     job: Job,
-    /// The text that the check refused last.
+    /// The last output rejected by the check command.
     rejected_output: Option<String>,
-    /// What was said last, so that it is said once.
+    /// The last error reported, to suppress repeats.
     last_error: Option<String>,
 }
 
@@ -62,7 +62,7 @@ struct TemplateRunner {
     directory: String,
     args: TemplateArgs,
     job_states: Vec<JobState>,
-    /// Commands for files that have changed, until they work.
+    /// Pending reload commands for changed files, retried until they succeed.
     reloads: Vec<String>,
     retry: StoreBackoff,
 }
@@ -96,7 +96,7 @@ pub(crate) async fn run(session: &Session, args: TemplateArgs) -> Outcome {
 }
 
 impl TemplateRunner {
-    /// One round for all; the first failure is the command's.
+    /// Renders all templates once. The first error fails the command.
     async fn run_once(&mut self) -> Outcome {
         for at in 0..self.job_states.len() {
             let job = self.job_states[at].job.clone();
@@ -115,7 +115,7 @@ impl TemplateRunner {
         Ok(0)
     }
 
-    /// Keeps the files like the store, until a signal.
+    /// Keeps the files in sync with the store until a signal arrives.
     async fn follow(&mut self) -> Outcome {
         self.read_templates()?;
         let mut sighup = signal(SignalKind::hangup())?;
@@ -138,7 +138,7 @@ impl TemplateRunner {
         }
     }
 
-    /// A template that cannot be read at the start is the user's mistake, not one to wait for.
+    /// Fails fast if a template cannot be parsed at startup; that is a user error, not a transient one.
     fn read_templates(&self) -> Result<(), Failure> {
         for state in &self.job_states {
             read(&state.job, &self.reader(), &self.directory).map_err(Failure::usage)?;
@@ -146,7 +146,7 @@ impl TemplateRunner {
         Ok(())
     }
 
-    /// Makes all files anew. Returns what they were made of; the error is that the store is away.
+    /// Re-renders all files and returns the keys read, with their indexes. Fails only if the store is unreachable.
     async fn render_all(&mut self, by_change: bool) -> Result<BTreeMap<String, u64>, SdkError> {
         let mut all = BTreeMap::new();
         for at in 0..self.job_states.len() {
@@ -180,7 +180,7 @@ impl TemplateRunner {
         Arc::new(StoreReader::new(self.store.clone(), Handle::current()))
     }
 
-    /// The text of a template now, and what was read for it.
+    /// Renders a template. Returns the output and the keys it read.
     async fn render(&self, job: &Job) -> (Result<String, RenderError>, BTreeMap<String, u64>) {
         let reader = self.reader();
         let (job, directory, keys) = (job.clone(), self.directory.clone(), Arc::clone(&reader));
@@ -194,7 +194,7 @@ impl TemplateRunner {
         (text, std::mem::take(&mut read_state.read_indexes))
     }
 
-    /// Puts a new text in its place if it is another one and the check likes it.
+    /// Replaces the target file if the output differs and passes the check command.
     async fn install(&mut self, at: usize, target: &Path, text: &str) -> Result<(), String> {
         let Job {
             ownership,
@@ -220,7 +220,7 @@ impl TemplateRunner {
         report(&format!("{path} is written"));
         if let Some(reload) = reload {
             let line = commands::line(&reload, target, target)?;
-            // Once for all files that it says the same of.
+            // Run an identical reload command only once for all files.
             if !self.reloads.contains(&line) {
                 self.reloads.push(line);
             }
@@ -228,7 +228,7 @@ impl TemplateRunner {
         Ok(())
     }
 
-    /// Tells whoever reads the files. What fails is tried again in the next round.
+    /// Runs the pending reload commands. Failed ones are retried after the next render.
     async fn reload(&mut self) -> Result<(), String> {
         let mut failed = Vec::new();
         let mut first = Ok(());
@@ -252,15 +252,15 @@ impl JobState {
     }
 }
 
-/// Reads a template as people save it.
+/// Reads and parses a template file, normalizing its line endings.
 fn read(job: &Job, reader: &Arc<StoreReader>, directory: &str) -> Result<ParsedTemplate, String> {
     let Job { file, scope, .. } = job;
     let text = config_file::read(file)?;
-    // Somebody is saving it, or has lost it: what was made of it before is better than nothing.
+    // An empty template is being saved or was lost. Keep the previous output.
     if text.trim().is_empty() {
         return Err(format!("{}: it is empty", file.display()));
     }
-    // With the ends of lines of another system, programs here take no file.
+    // Many Unix programs reject config files with CRLF line endings.
     let text = text.replace("\r\n", "\n");
     let mut functions = FuncMap::new();
     values::add(&mut functions);
@@ -269,7 +269,7 @@ fn read(job: &Job, reader: &Arc<StoreReader>, directory: &str) -> Result<ParsedT
     ParsedTemplate::parse(file, &text, functions)
 }
 
-/// Some programs refuse a file whose last line has no end. A value alone stays as it is.
+/// Adds a missing final newline, which some programs require. Single-line values are left unchanged.
 fn with_final_newline(mut text: String) -> String {
     if text.contains('\n') && !text.ends_with('\n') {
         text.push('\n');

@@ -1,4 +1,5 @@
-//! `why`: for each instance of a service, or for a container, why it is found or not, and what changed last.
+//! `berth why`: explains why a container, or each instance of a service, is or is not discoverable, and lists
+//! recent changes.
 
 mod engine;
 mod explain;
@@ -22,10 +23,10 @@ use berth_discovery::announce::{
 use berth_discovery::reachability::{Reachability, bridge_reachability};
 use explain::{Evidence, explain};
 
-/// Longest wait for a quorum read.
+/// Timeout of the quorum read.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Says why. Exit code 0 when something is found under the name, 1 when nothing is.
+/// Runs `berth why`. Exits with 0 if anything is discoverable under the name, otherwise 1.
 pub(crate) async fn why(global: &GlobalFlags, session: &Session, args: WhyArgs) -> Outcome {
     let placed = placement::fetch(global, &args.service).await;
     if let Some(placed) = placed.as_ref().filter(|_| !session.is_json()) {
@@ -59,7 +60,7 @@ async fn has_quorum(store: &EtcdClient, prefix: &str) -> bool {
     matches!(read, Ok(Ok(_) | Err(SdkError::Store { status: ..500, .. })))
 }
 
-/// Asks the store, and the engine if one answers.
+/// Collects evidence from the store, and from the engine if one is reachable.
 async fn gather(
     global: &GlobalFlags,
     store: &EtcdClient,
@@ -70,7 +71,7 @@ async fn gather(
         engine::find_container(global, &args.service, placed.is_some()),
         engine::unresponsive_hosts(global)
     );
-    // The cluster socket knows more names of a container, as NAME.HOST.
+    // Also match by ID: the cluster socket resolves additional container names, such as `NAME.HOST`.
     let is_found = |instance: &InstanceDocument| matches!(&container, engine::ContainerLookup::Found(found) if found.id == instance.id);
     let prefix = services_directory(&args.prefix);
     let all = list(store, &format!("{prefix}/{INSTANCES}")).await?;
@@ -110,8 +111,8 @@ async fn gather(
     })
 }
 
-/// Where the addresses of instances lead from here that are on a bridge, by id and address. The kernel is asked once for each
-/// network.
+/// Whether each instance's bridge address reaches it from this host, keyed by ID and address. Queries the
+/// kernel once per network.
 fn reachability(instances: &[InstanceDocument]) -> BTreeMap<(String, String), Reachability> {
     let mut networks: BTreeMap<&str, Vec<(&str, &str, Ipv4Addr)>> = BTreeMap::new();
     for instance in instances {
@@ -132,12 +133,12 @@ fn reachability(instances: &[InstanceDocument]) -> BTreeMap<(String, String), Re
     leads.collect()
 }
 
-/// What a document says; none for one that is no such document.
+/// Parses a node's value as JSON; `None` if it is invalid.
 fn document<T: serde::de::DeserializeOwned>(node: &Node) -> Option<T> {
     serde_json::from_str(node.value.as_deref()?).ok()
 }
 
-/// All files at and below a key; none where there is nothing.
+/// All leaf keys at and below a key; empty if it does not exist.
 async fn list(store: &EtcdClient, key: &str) -> Result<Vec<Node>, Failure> {
     fn collect(node: Node, files: &mut Vec<Node>) {
         if node.dir {

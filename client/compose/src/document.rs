@@ -1,4 +1,4 @@
-//! A project as one document: what `config` prints. It means the same when it is read again.
+//! Renders a project as the single document that `compose config` prints. Parsing it again yields the same project.
 
 use serde_json::{Map as Object, Value as Json};
 
@@ -6,11 +6,11 @@ use crate::fields::parse_bool;
 use crate::project::Project;
 use crate::tree::{Map, Node, Value};
 
-/// Blanks for each level.
+/// Spaces per indentation level.
 const INDENT: usize = 2;
 
 impl Project {
-    /// The files as one document.
+    /// The merged Compose files as one JSON document.
     #[must_use]
     pub fn document(&self) -> Json {
         let mut top = object(&self.top);
@@ -22,7 +22,7 @@ impl Project {
         Json::Object(top)
     }
 
-    /// The same in YAML.
+    /// The merged Compose files as YAML.
     #[must_use]
     pub fn yaml(&self) -> String {
         let mut text = String::new();
@@ -51,14 +51,14 @@ fn json(node: &Node) -> Json {
                 (true, "true", _) => Json::Bool(true),
                 (true, "false", _) => Json::Bool(false),
                 (true, _, Some(number)) => number.into(),
-                // A variable would be looked for when it is read again.
+                // Escape `$`, so that it is not interpolated when the output is parsed again.
                 _ => Json::String(text.replace('$', "$$")),
             }
         }
     }
 }
 
-/// Whether a text means itself without quotes, for every reader of YAML.
+/// Whether a string can be left unquoted for any YAML parser.
 fn is_plain(text: &str) -> bool {
     let is_safe = |letter: char| letter.is_alphanumeric() || "/._-+@=$%^*()[]{}, ".contains(letter);
     let begins = text.starts_with(|letter: char| letter.is_ascii_alphabetic() || letter == '/');
@@ -70,7 +70,7 @@ fn quoted(text: &str) -> String {
     if is_plain(text) {
         text.to_owned()
     } else {
-        // A text of JSON is one of YAML.
+        // A JSON string is also a valid YAML string.
         Json::String(text.to_owned()).to_string()
     }
 }
@@ -93,7 +93,7 @@ fn write(value: &Json, depth: usize, out: &mut String) {
                     continue;
                 }
                 write(value, depth + 1, &mut item);
-                // The first entry stands behind the dash.
+                // The mapping's first entry shares a line with the dash.
                 out.push_str(&format!("{indent}- {}", item.trim_start()));
             }
         }
@@ -103,7 +103,7 @@ fn write(value: &Json, depth: usize, out: &mut String) {
     }
 }
 
-/// What follows a colon or a dash.
+/// Writes the value after a YAML `key:` or `-`.
 fn write_nested(value: &Json, depth: usize, out: &mut String) {
     match value {
         Json::Object(object) if object.is_empty() => out.push_str(" {}\n"),

@@ -1,4 +1,4 @@
-//! `.env` and the files of `env_file`: `NAME=VALUE` lines, with quotes and variables.
+//! Parser for `.env` and `env_file` files: `NAME=VALUE` lines with quoting and interpolation.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,10 +6,10 @@ use std::sync::Arc;
 use crate::error::{Result, SourceLocation};
 use crate::interpolate::{InterpolationError, Variables, Warnings, substitute};
 
-/// A variable; without a value it is taken from around.
+/// A variable's name and value. A missing value is taken from the environment.
 pub(crate) type Variable = (String, Option<String>);
 
-/// Letters of an octal number after `\0`.
+/// Number of digits in an octal escape after `\0`.
 const OCTAL_DIGITS: usize = 3;
 
 struct DotenvParser<'a> {
@@ -21,8 +21,8 @@ struct DotenvParser<'a> {
     parsed: &'a mut BTreeMap<String, String>,
 }
 
-/// Reads a file into `found`. Values may have `variables`, and where those say nothing what was found before them; a name alone
-/// has the value of the variable, if there is one.
+/// Parses a file into `parsed`. Interpolation uses `variables` first, then earlier entries. A name without a
+/// value is looked up in `variables`.
 pub(crate) fn parse(
     file: &Arc<str>,
     text: &str,
@@ -42,7 +42,7 @@ pub(crate) fn parse(
     Ok(())
 }
 
-/// Reads a file whose values are taken as they stand (`format: raw`, and `--env-file` of `run`).
+/// Parses a file with literal values (`format: raw`, and `run --env-file`).
 pub(crate) fn parse_raw(text: &str) -> Vec<Variable> {
     let lines = text.lines().map(str::trim_start);
     let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
@@ -61,7 +61,7 @@ impl DotenvParser<'_> {
         }
     }
 
-    /// Goes on behind `length` bytes.
+    /// Advances by `length` bytes.
     fn skip(&mut self, length: usize) {
         let (gone, rest) = self.rest.split_at(length);
         self.line += gone.matches('\n').count();
@@ -72,7 +72,7 @@ impl DotenvParser<'_> {
         self.skip(self.rest.find('\n').map_or(self.rest.len(), |end| end + 1));
     }
 
-    /// Reads one variable, or goes behind a remark; false at the end.
+    /// Parses one variable or skips a comment. Returns false at EOF.
     fn next(&mut self) -> Result<bool> {
         self.skip(self.rest.len() - self.rest.trim_start().len());
         if self.rest.is_empty() {
@@ -111,7 +111,7 @@ impl DotenvParser<'_> {
         Ok(true)
     }
 
-    /// A value up to the end of the line or a remark, which has a blank before it.
+    /// Parses an unquoted value, up to the end of the line or a ` #` comment.
     fn bare(&mut self, name: &str) -> Result<String> {
         let line = self.rest.lines().next().unwrap_or_default();
         let value = line.split(" #").next().unwrap_or_default().trim_end();
@@ -120,7 +120,7 @@ impl DotenvParser<'_> {
         Ok(value)
     }
 
-    /// A value in quotes, which may have several lines. Between single ones nothing has a meaning but `\'`.
+    /// Parses a quoted, possibly multi-line value. In single quotes the only escape is `\'`.
     fn quoted(&mut self, name: &str, quote: char) -> Result<String> {
         let inner = &self.rest[1..];
         let (mut text, mut escaped, mut end) = (String::new(), false, None);
@@ -158,7 +158,7 @@ impl DotenvParser<'_> {
             let message = format!("the variable {missing} is not set: it is taken as empty");
             self.warnings.add(&location, &message);
         };
-        // A lone $ is no mistake here: passwords have them.
+        // Tolerate a stray `$`, which is common in passwords.
         match substitute(text, &lookup, &missing) {
             Ok(value) => Ok(value),
             Err(InterpolationError::Required(message)) => Err(location.error(format!("{name}: {message}"))),
@@ -167,7 +167,7 @@ impl DotenvParser<'_> {
     }
 }
 
-/// What `\n`, `\0101` and the like mean; `\$` becomes `$$`, for variables come later.
+/// Decodes escapes such as `\n` and `\0101`. `\$` becomes `$$`, because interpolation runs afterwards.
 fn unescape(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
@@ -235,7 +235,7 @@ mod tests {
         pairs.collect::<Vec<_>>().join("|")
     }
 
-    /// Docker's own reader makes the same of each.
+    /// Docker's parser gives the same result for each case.
     #[test]
     fn parses_all_line_syntaxes() {
         for (text, expected) in [

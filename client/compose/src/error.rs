@@ -1,14 +1,14 @@
-//! Where something stands in a file, and what is wrong there.
+//! Compose errors and their source locations.
 
 use std::fmt;
 use std::sync::Arc;
 
-/// A line of a file.
+/// A file name and line number.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SourceLocation {
-    /// The file as people call it.
+    /// The file name, as shown to the user.
     pub file: Arc<str>,
-    /// Its line; the first one is 1, and 0 means the whole file.
+    /// The 1-based line number; 0 means the whole file.
     pub line: usize,
 }
 
@@ -21,21 +21,21 @@ impl fmt::Display for SourceLocation {
     }
 }
 
-/// Why files make no project, or a project no plan.
+/// An error while loading a Compose project or planning its changes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ComposeError {
-    /// Something in a file.
+    /// An error at a location in a file.
     #[error("{location}: {message}")]
     At {
-        /// Where.
+        /// The location of the error.
         location: SourceLocation,
-        /// What is wrong with it.
+        /// The error message.
         message: String,
     },
-    /// There is no compose file; the text says where one was looked for.
+    /// No Compose file was found. The message lists where it was searched for.
     #[error("{0}")]
     NoFile(String),
-    /// Something that stands in no file.
+    /// An error that has no location in a file.
     #[error("{0}")]
     Usage(String),
 }

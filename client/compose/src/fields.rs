@@ -1,4 +1,4 @@
-//! The entries of a mapping, taken one after the other: what is left at the end has no meaning here.
+//! Typed access to a YAML mapping. Entries are removed as they are read, so any left over are unknown keys.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -9,16 +9,16 @@ use crate::error::{ComposeError, Result, SourceLocation};
 use crate::interpolate::Warnings;
 use crate::tree::{Map, Node, Value};
 
-/// What is left to read of a mapping.
+/// The unread entries of a YAML mapping.
 pub(crate) struct Fields<'a> {
-    /// Where it stands in its file, such as `services.web`.
+    /// The mapping's path in its file, such as `services.web`.
     pub(crate) path: String,
     pub(crate) location: SourceLocation,
     map: Map,
     warnings: &'a Warnings,
 }
 
-/// A text that is a truth, in the spellings of YAML 1.1.
+/// Parses a YAML 1.1 boolean.
 pub(crate) fn parse_bool(text: &str) -> Option<bool> {
     match text.to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "y" => Some(true),
@@ -28,7 +28,7 @@ pub(crate) fn parse_bool(text: &str) -> Option<bool> {
 }
 
 impl<'a> Fields<'a> {
-    /// Nothing at all is as good as an empty mapping.
+    /// Wraps a mapping node. Null is treated as an empty mapping.
     pub(crate) fn new(node: Node, path: impl Into<String>, warnings: &'a Warnings) -> Result<Self> {
         let path = path.into();
         let map = match node.value {
@@ -48,7 +48,7 @@ impl<'a> Fields<'a> {
         })
     }
 
-    /// Where a key stands.
+    /// The full dotted path of a key.
     fn key(&self, key: &str) -> String {
         match self.path.as_str() {
             "" => key.to_owned(),
@@ -60,12 +60,12 @@ impl<'a> Fields<'a> {
         node.error(format!("{}: {message}", self.key(key)))
     }
 
-    /// A value as it stands; none for one that is empty.
+    /// Removes and returns a raw value; `None` if missing or null.
     pub(crate) fn take(&mut self, key: &str) -> Option<Node> {
         self.map.remove(key).filter(|node| node.value != Value::Null)
     }
 
-    /// The mapping below a key.
+    /// Takes the nested mapping under a key.
     pub(crate) fn mapping(&mut self, key: &str) -> Result<Option<Fields<'a>>> {
         let Some(node) = self.take(key) else {
             return Ok(None);
@@ -74,12 +74,12 @@ impl<'a> Fields<'a> {
         Fields::new(node, path, self.warnings).map(Some)
     }
 
-    /// A mapping of a list below this one.
+    /// Wraps a mapping that is an item of a nested list.
     pub(crate) fn nested(&self, node: Node, path: &str) -> Result<Fields<'a>> {
         Fields::new(node, path, self.warnings)
     }
 
-    /// Where a key stands, or the mapping itself.
+    /// The source location of a key, or of the mapping if the key is absent.
     pub(crate) fn location_of(&self, key: &str) -> SourceLocation {
         self.map
             .get(key)
@@ -87,14 +87,14 @@ impl<'a> Fields<'a> {
             .clone()
     }
 
-    /// Brings a value into another form before it is read.
+    /// Rewrites a value in place before it is read.
     pub(crate) fn transform(&mut self, key: &str, change: impl Fn(&mut Node)) {
         if let Some(node) = self.map.get_mut(key) {
             change(node);
         }
     }
 
-    /// Mappings below the names of a mapping; a name alone has an empty one.
+    /// Takes a mapping of names to mappings. A name without a value gets an empty mapping.
     pub(crate) fn named_mappings(&mut self, key: &str) -> Result<Vec<(String, Fields<'a>)>> {
         let Some(fields) = self.mapping(key)? else {
             return Ok(Vec::new());
@@ -107,20 +107,18 @@ impl<'a> Fields<'a> {
         fields.map.into_iter().map(each).collect()
     }
 
-    /// A text; an empty one, such as a variable that is not set, is none.
+    /// Takes a string. An empty one, for example from an unset variable, gives `None`.
     pub(crate) fn text(&mut self, key: &str) -> Result<Option<String>> {
         let Some(node) = self.take(key) else {
             return Ok(None);
         };
         match node.value {
             Value::Text { text, .. } => Ok(Some(text).filter(|text| !text.is_empty())),
-            Value::Null | Value::List(_) | Value::Map(_) => {
-                Err(self.error(&node, key, "a text belongs there"))
-            }
+            Value::Null | Value::List(_) | Value::Map(_) => Err(self.error(&node, key, "expected a string")),
         }
     }
 
-    /// What a text means, with what is said of one that means nothing.
+    /// Takes a string and parses it, reporting a parse error with its location.
     pub(crate) fn parsed<T>(
         &mut self,
         key: &str,
@@ -131,7 +129,7 @@ impl<'a> Fields<'a> {
         };
         let text = node
             .as_text()
-            .ok_or_else(|| self.error(&node, key, "a text belongs there"))?;
+            .ok_or_else(|| self.error(&node, key, "expected a string"))?;
         let value = parse(text).map_err(|why| self.error(&node, key, &format!("{text:?}: {why}")))?;
         Ok(Some(value))
     }
@@ -145,12 +143,10 @@ impl<'a> Fields<'a> {
     }
 
     pub(crate) fn number<T: FromStr>(&mut self, key: &str) -> Result<Option<T>> {
-        self.parsed(key, |text| {
-            text.trim().parse().map_err(|_| "a whole number belongs there")
-        })
+        self.parsed(key, |text| text.trim().parse().map_err(|_| "expected an integer"))
     }
 
-    /// Permission bits: octal with quotes or a zero in front, such as `0440`, and else the number that stands there.
+    /// Takes a file mode: octal if quoted or with a leading zero (`0440`), otherwise decimal.
     pub(crate) fn bits(&mut self, key: &str) -> Result<Option<u32>> {
         let is_plain = |node: &Node| matches!(node.value, Value::Text { plain: true, .. });
         let plain = self.map.get(key).is_some_and(is_plain);
@@ -163,13 +159,13 @@ impl<'a> Fields<'a> {
         })
     }
 
-    /// Bytes, or -1 for no limit.
+    /// Takes a size in bytes, or -1 for unlimited.
     pub(crate) fn bytes(&mut self, key: &str) -> Result<Option<i64>> {
         let parse = |text: &str| if text == "-1" { Ok(-1) } else { size::bytes(text) };
         self.parsed(key, parse)
     }
 
-    /// Nanoseconds; a number alone is seconds.
+    /// Takes a duration, in nanoseconds. A bare number means seconds.
     pub(crate) fn time(&mut self, key: &str) -> Result<Option<i64>> {
         self.parsed(key, |text| {
             let seconds = text.parse::<i64>().ok().filter(|seconds| *seconds >= 0);
@@ -179,7 +175,7 @@ impl<'a> Fields<'a> {
         })
     }
 
-    /// Microseconds, as the kernel's scheduler has them; a number alone is that.
+    /// Takes a duration in microseconds, the kernel scheduler's unit. A bare number means microseconds.
     pub(crate) fn microseconds(&mut self, key: &str) -> Result<Option<i64>> {
         self.parsed(key, |text| {
             let time = text
@@ -190,12 +186,12 @@ impl<'a> Fields<'a> {
         })
     }
 
-    /// A list of texts; one alone is a list of one.
+    /// Takes a list of strings. A single string counts as a one-item list.
     pub(crate) fn strings(&mut self, key: &str) -> Result<Vec<String>> {
         self.items(key)?.into_iter().map(|(text, _)| Ok(text)).collect()
     }
 
-    /// The same with the lines.
+    /// Takes a list of strings with their source locations.
     pub(crate) fn items(&mut self, key: &str) -> Result<Vec<(String, SourceLocation)>> {
         let Some(node) = self.take(key) else {
             return Ok(Vec::new());
@@ -206,16 +202,16 @@ impl<'a> Fields<'a> {
                 let text = |item: Node| match item.value {
                     Value::Text { text, .. } => Ok((text, item.location)),
                     Value::Null | Value::List(_) | Value::Map(_) => {
-                        Err(self.error(&item, key, "a list of texts belongs there"))
+                        Err(self.error(&item, key, "expected a list of strings"))
                     }
                 };
                 list.into_iter().map(text).collect()
             }
-            Value::Map(_) | Value::Null => Err(self.error(&node, key, "a list of texts belongs there")),
+            Value::Map(_) | Value::Null => Err(self.error(&node, key, "expected a list of strings")),
         }
     }
 
-    /// A list of whatever.
+    /// Takes a list of arbitrary nodes.
     pub(crate) fn list(&mut self, key: &str) -> Result<Vec<Node>> {
         let Some(node) = self.take(key) else {
             return Ok(Vec::new());
@@ -223,12 +219,12 @@ impl<'a> Fields<'a> {
         match node.value {
             Value::List(list) => Ok(list),
             Value::Text { .. } | Value::Map(_) | Value::Null => {
-                Err(self.error(&node, key, "a list belongs there"))
+                Err(self.error(&node, key, "expected a list"))
             }
         }
     }
 
-    /// Names with texts; none where a value is missing.
+    /// Takes a string map, with `None` for missing values.
     pub(crate) fn pairs(&mut self, key: &str) -> Result<BTreeMap<String, Option<String>>> {
         let Some(fields) = self.mapping(key)? else {
             return Ok(BTreeMap::new());
@@ -238,12 +234,12 @@ impl<'a> Fields<'a> {
             Value::Text { text, .. } => Ok((name, Some(text))),
             Value::List(_) | Value::Map(_) => Err(node
                 .location
-                .error(format!("{}.{name}: a text belongs there", fields.path))),
+                .error(format!("{}.{name}: expected a string", fields.path))),
         };
         fields.map.into_iter().map(pair).collect()
     }
 
-    /// Names with texts, empty ones where a value is missing.
+    /// Takes a string map, with empty strings for missing values.
     pub(crate) fn string_map(&mut self, key: &str) -> Result<BTreeMap<String, String>> {
         let pairs = self.pairs(key)?;
         Ok(pairs
@@ -252,7 +248,7 @@ impl<'a> Fields<'a> {
             .collect())
     }
 
-    /// Keys that mean something and are not served: ignoring them would be wrong.
+    /// Rejects unsupported keys that would be unsafe to ignore.
     pub(crate) fn reject_unsupported(&mut self, keys: &[(&str, &str)]) -> Result<()> {
         for (key, why) in keys {
             if let Some(node) = self.take(key) {
@@ -262,7 +258,7 @@ impl<'a> Fields<'a> {
         Ok(())
     }
 
-    /// Keys that change nothing on a single host.
+    /// Warns about keys that have no effect on a single host.
     pub(crate) fn warn_no_effect(&mut self, keys: &[&str]) {
         for key in keys {
             if let Some(node) = self.take(key) {
@@ -272,7 +268,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// Whoever reads the rest is told what nobody knows.
+    /// Warns about all remaining keys as unknown, except `x-` extensions.
     pub(crate) fn finish(self) {
         for (key, node) in &self.map {
             if !key.starts_with("x-") {

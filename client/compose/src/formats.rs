@@ -1,12 +1,12 @@
-//! One form out of three: the Compose Specification with `services:`, files of Fig and of version 1 with the services at the
-//! top, and the early form with `containers:`.
+//! Normalizes three file formats: the Compose Specification (`services:`), Fig and version 1 (services at the
+//! top level), and the legacy `containers:` format.
 
 use std::collections::BTreeSet;
 
 use crate::error::Result;
 use crate::tree::{Map, Node, Value};
 
-/// Keys at the top that are no services, in files of version 1 too.
+/// Top-level keys that are never service names, even in version 1 files.
 const TOP_LEVEL_KEYS: [&str; 11] = [
     "version",
     "name",
@@ -21,18 +21,18 @@ const TOP_LEVEL_KEYS: [&str; 11] = [
     "provider",
 ];
 
-/// Keys by which a mapping shows that it is a service.
+/// Keys that identify a mapping as a service definition.
 const SERVICE_MARKER_KEYS: [&str; 3] = ["image", "build", "extends"];
 
-/// A file in the form of the Compose Specification.
+/// A file converted to the Compose Specification format.
 #[derive(Debug)]
 pub(crate) struct SpecFile {
     pub(crate) top: Map,
-    /// Services of an early form: they meet on the bridge network by links, as there is no other.
+    /// Services from a legacy format. These have no project network, and use links on the default bridge.
     pub(crate) legacy_services: BTreeSet<String>,
 }
 
-/// Brings a file into the one form.
+/// Converts a file to the Compose Specification format.
 pub(crate) fn to_spec_format(root: Node) -> Result<SpecFile> {
     let location = root.location.clone();
     let mut top = match root.value {
@@ -56,7 +56,7 @@ pub(crate) fn to_spec_format(root: Node) -> Result<SpecFile> {
             && below.into_iter().any(|(_, node)| is_service("", node))
     };
     let services = if top.contains_key("services") {
-        // One step too far left it would be no service at all.
+        // Catch an under-indented service, which would otherwise be ignored.
         if let Some((name, node)) = top.iter().find(|(name, node)| is_service(name, node)) {
             return Err(node.error(format!(
                 "{name}: it looks like a service, which belongs below services: with blanks before its name"

@@ -1,4 +1,4 @@
-//! Variables in texts: `$NAME`, `${NAME}`, and what stands in for one that is missing or empty.
+//! Variable interpolation: `$NAME`, `${NAME}`, and defaults for unset or empty variables.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -6,15 +6,15 @@ use std::fmt;
 use crate::error::{Result, SourceLocation};
 use crate::tree::{Node, Value};
 
-/// Variables in the defaults of others; one more is refused.
+/// Maximum nesting depth of variables within default values.
 const MAX_NESTING_DEPTH: usize = 32;
 
-/// What was noticed and is no failure, in the order of the files.
+/// Warnings collected while loading, in file order.
 #[derive(Debug, Default)]
 pub(crate) struct Warnings(RefCell<Vec<String>>);
 
 impl Warnings {
-    /// Says something once.
+    /// Adds a warning, unless it is a duplicate.
     pub(crate) fn add(&self, location: &SourceLocation, message: &str) {
         let text = format!("{location}: {message}");
         let mut warnings = self.0.borrow_mut();
@@ -28,12 +28,12 @@ impl Warnings {
     }
 }
 
-/// Why a text cannot have its values.
+/// Why interpolation failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum InterpolationError {
-    /// A variable without a value that must have one.
+    /// A required variable (`${NAME:?}`) has no value.
     Required(String),
-    /// A `$` that makes no sense.
+    /// A malformed `$` expression.
     Syntax(String),
 }
 
@@ -45,10 +45,10 @@ impl fmt::Display for InterpolationError {
     }
 }
 
-/// Where values of variables come from.
+/// A function that looks up a variable's value.
 pub(crate) type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 
-/// Puts values into all texts of a tree; `path` is where it stands in its file.
+/// Interpolates all strings in a YAML tree. `path` is the node's dotted path, for error messages.
 pub(crate) fn tree(node: &mut Node, path: &str, variables: Variables<'_>, warnings: &Warnings) -> Result<()> {
     let location = &node.location;
     let child_path = |name: &str| {
@@ -62,7 +62,7 @@ pub(crate) fn tree(node: &mut Node, path: &str, variables: Variables<'_>, warnin
         Value::Null => Ok(()),
         Value::Text { text, plain } => {
             if text.contains('$') {
-                // Whatever comes of it is a text, also where it looks like a number.
+                // The result is always a string, even if it looks like a number.
                 *plain = false;
                 *text = substitute(text, variables, &|name| {
                     let message = format!("the variable {name} is not set: it is taken as empty");
@@ -82,7 +82,7 @@ pub(crate) fn tree(node: &mut Node, path: &str, variables: Variables<'_>, warnin
     }
 }
 
-/// Puts values into a text; `missing` hears of variables without a value and without a default.
+/// Interpolates a string. Calls `missing` for each unset variable that has no default.
 pub(crate) fn substitute(
     text: &str,
     variables: Variables<'_>,
@@ -96,7 +96,7 @@ struct Interpolator<'a> {
     missing: &'a dyn Fn(&str),
 }
 
-/// The length of the name of a variable at the beginning of a text.
+/// The length of the variable name at the start of `text`.
 fn name_length(text: &str) -> usize {
     let is_first = |letter: char| letter.is_ascii_alphabetic() || letter == '_';
     if !text.starts_with(is_first) {
@@ -106,7 +106,8 @@ fn name_length(text: &str) -> usize {
     text.find(|letter| !is_more(letter)).unwrap_or(text.len())
 }
 
-/// Where the brace is that closes one before the text. Braces in between have their own, unless there are too few.
+/// Finds the `}` that closes a `${` preceding `text`. Skips nested brace pairs; if braces are unbalanced,
+/// counts only `${` as opening.
 fn find_closing_brace(text: &str) -> Option<usize> {
     let balanced = |opens: &dyn Fn(usize) -> bool| {
         let mut open = 0_usize;
@@ -127,7 +128,7 @@ impl Interpolator<'_> {
     fn text(&self, text: &str, depth: usize) -> std::result::Result<String, InterpolationError> {
         if depth > MAX_NESTING_DEPTH {
             return Err(InterpolationError::Syntax(format!(
-                "more than {MAX_NESTING_DEPTH} variables stand in each other"
+                "more than {MAX_NESTING_DEPTH} variables are nested"
             )));
         }
         let mut out = String::with_capacity(text.len());
@@ -146,7 +147,7 @@ impl Interpolator<'_> {
             } else {
                 let length = name_length(rest);
                 if length == 0 {
-                    // The end of a pattern, a price, or a command of a shell.
+                    // A literal `$`, as in a regex anchor, a price or a shell substitution.
                     out.push('$');
                     continue;
                 }
@@ -165,7 +166,7 @@ impl Interpolator<'_> {
         })
     }
 
-    /// What stands between the braces.
+    /// Evaluates the expression inside `${…}`.
     fn braced(&self, text: &str, depth: usize) -> std::result::Result<String, InterpolationError> {
         let (name, rest) = text.split_at(name_length(text));
         if name.is_empty() {

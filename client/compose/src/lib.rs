@@ -1,7 +1,7 @@
-//! `berth compose`, as far as it is thinking: compose files become a project, and a project and what the engine has become a
-//! plan of single Engine API calls.
+//! The pure logic of `berth compose`: parses Compose files into a project, and compares it with the engine's
+//! state to plan individual Engine API calls.
 //!
-//! Nothing here reads a file or asks an engine: [`LoadEnvironment`] gives files and variables, and who calls carries plans out.
+//! This crate does no I/O: [`LoadEnvironment`] supplies files and variables, and the caller executes the plans.
 #![forbid(unsafe_code)]
 
 mod document;

@@ -1,5 +1,5 @@
-//! Files become one tree: each is read, gets its variables and its one form; then come `extends`, `include`, and the files over
-//! each other.
+//! Loads Compose files into one tree: parses, interpolates and normalizes each, resolves `extends` and
+//! `include`, then merges them.
 
 mod extends;
 mod include;
@@ -23,40 +23,41 @@ use crate::tree::{Map, MergeMode, Node, Value};
 use crate::yaml;
 pub(crate) use variables::FileVariables;
 
-/// What a project is made of, and how its files are found.
+/// Options that select a project's files, name and profiles.
 #[derive(Debug, Clone, Default)]
 pub struct LoadOptions {
-    /// Where the command was given.
+    /// The working directory of the command.
     pub current_dir: PathBuf,
-    /// The files, in their order; `-` is standard input. Without any the usual names are looked for, upwards from here.
+    /// Compose files in merge order; `-` is stdin. If empty, the default names are searched for in the
+    /// working directory and its parents.
     pub files: Vec<PathBuf>,
-    /// Where relative paths begin; the folder of the first file unless given.
+    /// Base directory for relative paths. Defaults to the first file's directory.
     pub directory: Option<PathBuf>,
     /// The name of the project.
     pub name: Option<String>,
-    /// Files of variables, in the place of `.env`.
+    /// Env files to use instead of `.env`.
     pub env_files: Vec<PathBuf>,
-    /// Profiles whose services belong to it.
+    /// The active profiles.
     pub profiles: Vec<String>,
-    /// Services that are named: their profiles count, too.
+    /// Services named on the command line. Their profiles are activated too.
     pub services: Vec<String>,
-    /// Names of containers and images are those of docker-compose in Python, with `_`.
+    /// Use `_` in container and image names, like the Python docker-compose (v1).
     pub compatibility: bool,
 }
 
-/// The files and variables of the person who asks.
+/// Access to the caller's files and environment variables.
 pub trait LoadEnvironment {
-    /// The value of a variable of the environment.
+    /// The value of an environment variable.
     fn variable(&self, name: &str) -> Option<String>;
 
-    /// A text file; `-` is standard input.
+    /// Reads a text file; `-` is stdin.
     ///
     /// # Errors
-    /// Why it cannot be read.
+    /// Fails if the file cannot be read.
     fn read(&self, path: &Path) -> io::Result<String>;
 }
 
-/// Names of files; the first that is there counts.
+/// Default Compose file names. The first that exists is used.
 const DEFAULT_FILE_NAMES: [&str; 6] = [
     "compose.yaml",
     "compose.yml",
@@ -66,7 +67,7 @@ const DEFAULT_FILE_NAMES: [&str; 6] = [
     "group.yml",
 ];
 
-/// Names of files that are laid over it, whatever its own name is; the first that is there counts.
+/// Default override file names, independent of the main file's name. The first that exists is used.
 const OVERRIDES: [&str; 4] = [
     "compose.override.yml",
     "compose.override.yaml",
@@ -74,7 +75,7 @@ const OVERRIDES: [&str; 4] = [
     "docker-compose.override.yaml",
 ];
 
-/// The files of a project as one tree.
+/// A project's files, merged into one tree.
 #[derive(Debug)]
 pub(crate) struct LoadedFiles {
     pub(crate) top: Map,
@@ -86,15 +87,15 @@ pub(crate) struct LoadedFiles {
     pub(crate) separator: char,
 }
 
-/// Reads all files. The texts of files are kept: a file that many services extend is read once.
+/// Loads a project's files. A file that several services extend is read once and cached.
 pub(crate) struct Loader<'a> {
     pub(crate) environment: &'a dyn LoadEnvironment,
     pub(crate) warnings: &'a Warnings,
-    /// Names of files are shown from here.
+    /// File names in messages are relative to this directory.
     current_dir: PathBuf,
-    /// Services of files that others extend, in their one form.
+    /// Cache of normalized services from files referenced by `extends`.
     extends_cache: BTreeMap<PathBuf, Arc<Map>>,
-    /// Services of early forms.
+    /// Names of services defined in a legacy file format.
     legacy_services: BTreeSet<String>,
 }
 
@@ -113,7 +114,7 @@ impl<'a> Loader<'a> {
         }
     }
 
-    /// A file as people call it.
+    /// A file's path as shown in messages.
     pub(crate) fn display_path(&self, path: &Path) -> Arc<str> {
         let path = path.strip_prefix(&self.current_dir).unwrap_or(path);
         Arc::from(path.to_string_lossy())
@@ -191,7 +192,7 @@ impl<'a> Loader<'a> {
         })
     }
 
-    /// The files that nobody named: those of `COMPOSE_FILE`, or the usual ones in the folder `start` or above.
+    /// Finds the files when no `-f` is given: from `COMPOSE_FILE`, or by default name in `start` or its parents.
     fn find(&self, current_dir: &Path, start: &Path, file_vars: &FileVariables) -> Result<Vec<PathBuf>> {
         let variable = |name: &str| {
             file_vars
@@ -218,13 +219,13 @@ impl<'a> Loader<'a> {
         )))
     }
 
-    /// A file that cannot be read is there, too: its error is told, and no other taken for it.
+    /// An unreadable file counts as existing, so that its error is reported instead of another file being used.
     fn exists(&self, path: &Path) -> bool {
         let absent = [io::ErrorKind::NotFound, io::ErrorKind::NotADirectory];
         !matches!(self.environment.read(path), Err(error) if absent.contains(&error.kind()))
     }
 
-    /// The documents of a file, which are laid over each other as files are.
+    /// Parses a file's YAML documents, which are later merged like separate files.
     fn parse(&self, file: &Path) -> Result<Vec<Node>> {
         let name = self.display_path(file);
         let text = self.environment.read(file).map_err(|error| {
@@ -237,7 +238,7 @@ impl<'a> Loader<'a> {
         yaml::parse(&name, &text)
     }
 
-    /// Who says it first: the command line, the environment, the last file, the folder.
+    /// Resolves the project name. Precedence: command line, environment, last file, directory name.
     fn name(
         &self,
         options: &LoadOptions,
@@ -270,13 +271,13 @@ impl<'a> Loader<'a> {
         let dir = directory.file_name().unwrap_or_default().to_string_lossy();
         match project_name(&dir) {
             name if name.is_empty() => Err(ComposeError::Usage(
-                "the folder's name makes no name for the project: give one with -p".to_owned(),
+                "cannot derive a project name from the directory name: give one with -p".to_owned(),
             )),
             name => Ok(name),
         }
     }
 
-    /// Files over each other. `open` are those whose `include` is being followed.
+    /// Merges files in order. `include_stack` lists the files whose `include` is being resolved.
     fn merge_files(
         &mut self,
         trees: Vec<Node>,
@@ -302,7 +303,7 @@ impl<'a> Loader<'a> {
         Ok(all)
     }
 
-    /// A file with its variables in its one form.
+    /// Interpolates and normalizes one file.
     fn normalize_file(&mut self, mut tree: Node, base: &Path, file_vars: &FileVariables) -> Result<Map> {
         let lookup = |name: &str| file_vars.get(self.environment, name);
         interpolate::tree(&mut tree, "", &lookup, self.warnings)?;
@@ -354,7 +355,7 @@ impl<'a> Loader<'a> {
         Ok(top)
     }
 
-    /// Services of early forms are on the bridge network, unless a later file says otherwise.
+    /// Puts legacy-format services on the default bridge network, unless a later file overrides that.
     fn apply_legacy_defaults(&self, mut top: Map) -> Map {
         let mut names = Vec::new();
         for (name, node) in top
@@ -373,7 +374,7 @@ impl<'a> Loader<'a> {
             }
             names.extend(crate::mounts::volume_names(service));
         }
-        // Their volumes need no declaration, and have no project's name.
+        // Volumes of legacy services need no declaration and get no project prefix.
         if let Some((_, location)) = names.first().cloned() {
             let volumes = top.entry("volumes".to_owned());
             let volumes = volumes.or_insert_with(|| Node::map(&location, Map::new()));
@@ -388,7 +389,7 @@ impl<'a> Loader<'a> {
     }
 }
 
-/// The letters of a name that a project may have.
+/// Sanitizes a project name: lower-cases it and drops invalid characters.
 pub(crate) fn project_name(text: &str) -> String {
     let small = text.to_lowercase();
     let letters = small

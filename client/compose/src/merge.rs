@@ -1,14 +1,14 @@
-//! One tree over another: later files over earlier ones, a service over the one that it extends.
+//! Merges YAML trees: later files override earlier ones, and a service overrides the one it extends.
 
 use crate::tree::{Map, MergeMode, Node, Value};
 
-/// Keys whose lists are one thing: the later one counts.
+/// Keys whose lists are replaced rather than appended to.
 const REPLACED_LIST_KEYS: [&str; 3] = ["command", "entrypoint", "test"];
 
-/// Keys whose names may be without a value, which then means something.
+/// Keys whose entries may be null, where null overrides an earlier value.
 const NULLABLE_ENTRY_KEYS: [&str; 3] = ["environment", "args", "labels"];
 
-/// Puts `over` on `base`, which stands below `key`.
+/// Merges `overlay` into `base`, the value of `key`.
 pub(crate) fn merge(base: &mut Node, overlay: Node, key: &str) {
     match overlay.merge_mode {
         MergeMode::Replace => {
@@ -32,7 +32,7 @@ pub(crate) fn merge(base: &mut Node, overlay: Node, key: &str) {
         (Value::List(base), Value::List(overlay)) if !REPLACED_LIST_KEYS.contains(&key) => {
             lists(base, overlay, key)
         }
-        // An empty `command:` takes the inherited one away.
+        // An empty `command:` clears the inherited command.
         (value, Value::Null) if REPLACED_LIST_KEYS.contains(&key) => *value = Value::Null,
         (_, Value::Null) => {}
         (value, over_value) => {
@@ -42,7 +42,7 @@ pub(crate) fn merge(base: &mut Node, overlay: Node, key: &str) {
     }
 }
 
-/// Entries of `over` beside or on those of `base`.
+/// Merges the entries of `overlay` into `base`.
 pub(crate) fn maps(base: &mut Map, overlay: Map, key: &str) {
     for (name, node) in overlay {
         if node.merge_mode == MergeMode::Reset {
@@ -64,7 +64,7 @@ fn has_other_driver(base: &Map, overlay: &Map) -> bool {
     driver(overlay).is_some_and(|overlay| driver(base) != Some(overlay))
 }
 
-/// What may stand in a list once only: the place in the container that is meant.
+/// The container path of a mount-like list item, which must be unique in the merged list.
 fn target(item: &Node, key: &str) -> Option<String> {
     if !["volumes", "devices", "configs", "secrets"].contains(&key) {
         return None;

@@ -1,4 +1,4 @@
-//! What of the host, of volumes and of configurations a container sees: `volumes`, `tmpfs`, `configs`, `secrets`.
+//! Parses a service's mounts: `volumes`, `tmpfs`, `configs` and `secrets`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -13,36 +13,36 @@ use crate::paths::{clean_path, is_path};
 use crate::project::{Content, Volume};
 use crate::tree::{Map, Node, Value};
 
-/// How mounts that come later are seen on the other side.
+/// Mount propagation modes.
 const PROPAGATIONS: [&str; 6] = ["rprivate", "private", "rshared", "shared", "rslave", "slave"];
 
-/// A file that is put into a container before it starts.
+/// A file to copy into a container before it starts.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 pub struct Upload {
-    /// Its path there.
+    /// The path in the container.
     pub path: String,
-    /// What is in it.
+    /// The file's content.
     pub text: String,
-    /// Whose it is.
+    /// The owner's user ID.
     pub uid: u64,
-    /// Its group.
+    /// The owner's group ID.
     pub gid: u64,
     /// Permission bits.
     pub mode: u32,
 }
 
-/// The mounts of a service as the engine takes them.
+/// A service's mounts in Engine API form.
 #[derive(Debug, Default)]
 pub(crate) struct Mounts {
     pub(crate) binds: Vec<String>,
     pub(crate) mounts: Vec<Mount>,
     pub(crate) anonymous: PathSet,
     pub(crate) uploads: Vec<Upload>,
-    /// The volumes of the project that it has.
+    /// The project volumes that the service uses.
     pub(crate) volumes: BTreeSet<String>,
 }
 
-/// The names of volumes that a service in an early form has, and where they stand.
+/// The named volumes used by a legacy-format service, with their source locations.
 pub(crate) fn volume_names(service: &Map) -> Vec<(String, SourceLocation)> {
     let Some(Value::List(list)) = service.get("volumes").map(|node| &node.value) else {
         return Vec::new();
@@ -74,14 +74,14 @@ impl Mounts {
                     self.parse_long_syntax(Fields::new(item, path.as_str(), warnings)?, declared)?
                 }
                 Value::Null | Value::List(_) => {
-                    return Err(location.error(format!("{path}: SOURCE:TARGET belongs there")));
+                    return Err(location.error(format!("{path}: expected SOURCE:TARGET")));
                 }
             }
         }
         Ok(())
     }
 
-    /// The engine's name of a volume of the project.
+    /// Resolves a project volume to its name in the engine.
     fn resolve_volume(
         &mut self,
         name: &str,
@@ -94,7 +94,7 @@ impl Mounts {
         Ok(volume.create.name.clone())
     }
 
-    /// `[SOURCE:]TARGET[:MODE]`.
+    /// Parses the short syntax, `[SOURCE:]TARGET[:MODE]`.
     fn parse_short_syntax(
         &mut self,
         text: &str,
@@ -127,7 +127,7 @@ impl Mounts {
                 "z" | "Z" => label = Some(option),
                 "nocopy" => no_copy = true,
                 option if PROPAGATIONS.contains(&option) => option.clone_into(&mut propagation),
-                // Others mean something to virtual machines on desktops only.
+                // Other options only apply to Docker Desktop's VMs.
                 _ => {}
             }
         }
@@ -147,7 +147,7 @@ impl Mounts {
         Ok(())
     }
 
-    /// Adds a mount, in the short spelling where that says all: old engines know no other.
+    /// Adds a mount, as a `Binds` entry if possible, because old engines do not support `Mounts`.
     fn add(&mut self, mut mount: Mount, label: Option<&str>) {
         let target = clean_path(Path::new(&mount.target));
         mount.target = target.to_string_lossy().into_owned();
@@ -241,7 +241,7 @@ impl Mounts {
         Ok(())
     }
 
-    /// Reads `configs` or `secrets`; a target that is no whole path is below `folder`.
+    /// Parses `configs` or `secrets`. Relative targets resolve against `base_dir`.
     pub(crate) fn configs_or_secrets(
         &mut self,
         fields: &mut Fields<'_>,

@@ -1,37 +1,38 @@
-//! Names and labels, which are docker-compose's: by them each finds what the other has made, and nothing else is kept anywhere.
+//! Names and labels, identical to docker-compose's so that each tool finds the other's resources. No other
+//! state is stored.
 
 use std::collections::BTreeMap;
 
-/// The project that something belongs to.
+/// Label: the project that a resource belongs to.
 pub const PROJECT: &str = "com.docker.compose.project";
-/// The service of a container.
+/// Label: a container's service.
 pub const SERVICE: &str = "com.docker.compose.service";
-/// Which one of its service a container is, from 1 on.
+/// Label: a container's replica number, starting at 1.
 pub const NUMBER: &str = "com.docker.compose.container-number";
-/// The host of a container, in lists of a cluster socket.
+/// Label: a container's host, in listings from the cluster socket.
 pub(crate) const HOST: &str = "berth.host";
-/// `True` for a container that `run` made.
+/// Label: `True` for a container created by `compose run`.
 pub const ONE_OFF: &str = "com.docker.compose.oneoff";
-/// What a container was made of.
+/// Label: hash of the configuration that a container was created from.
 pub const HASH: &str = "com.docker.compose.config-hash";
-/// The id of its image.
+/// Label: the container's image ID.
 pub const IMAGE: &str = "com.docker.compose.image";
-/// Services that it needs, as `NAME:CONDITION:RESTART,…`.
+/// Label: the service's dependencies, as `NAME:CONDITION:RESTART,…`.
 pub const DEPENDS_ON: &str = "com.docker.compose.depends_on";
-/// Where relative paths began.
+/// Label: the project directory, the base of relative paths.
 pub const DIRECTORY: &str = "com.docker.compose.project.working_dir";
-/// Its files, separated by commas.
+/// Label: the project's Compose files, comma-separated.
 pub const FILES: &str = "com.docker.compose.project.config_files";
-/// What one container of `run` is told from the others by.
+/// Label: the unique ID of a `compose run` container.
 pub const SLUG: &str = "com.docker.compose.slug";
-/// The name of a network in the files.
+/// Label: a network's name in the Compose files.
 const NETWORK: &str = "com.docker.compose.network";
-/// The name of a volume in the files.
+/// Label: a volume's name in the Compose files.
 const VOLUME: &str = "com.docker.compose.volume";
-/// Who made it.
+/// Label: the Compose version that created the resource.
 const VERSION: &str = "com.docker.compose.version";
 
-/// docker-compose reads the version of what it finds and refuses some early ones; this is the generation of these labels.
+/// Value of the version label. docker-compose checks it and rejects resources from some early versions.
 const COMPOSE_VERSION: &str = "2.0.0";
 
 fn labels<const N: usize>(pairs: [(&str, &str); N]) -> BTreeMap<String, String> {
@@ -52,8 +53,8 @@ pub(crate) fn container_labels(project: &str, service: &str) -> BTreeMap<String,
     labels([(PROJECT, project), (SERVICE, service), (ONE_OFF, "False")])
 }
 
-/// What stands between the parts of a name.
+/// Separator in generated container and image names.
 pub(crate) const SEPARATOR: char = '-';
 
-/// The same of docker-compose in Python, which `--compatibility` asks for.
+/// The separator of the Python docker-compose (v1), selected by `--compatibility`.
 pub(crate) const LEGACY_SEPARATOR: char = '_';

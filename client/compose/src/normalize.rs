@@ -1,5 +1,5 @@
-//! One form of a service out of all that people write: lists of `NAME=VALUE` become mappings, one text a list of one, the keys
-//! of early files those of today, and paths whole. What has no such form stays, and is refused where it is read.
+//! Normalizes service definitions: `NAME=VALUE` lists become mappings, single strings become lists, legacy
+//! keys are renamed and paths become absolute. Invalid values are left for the parser to reject.
 
 use std::path::Path;
 
@@ -7,10 +7,10 @@ use crate::error::SourceLocation;
 use crate::paths::PathResolver;
 use crate::tree::{Map, Node, Value};
 
-/// Keys whose lists are `NAME=VALUE`.
+/// Keys that accept a list of `NAME=VALUE` strings.
 const NAME_VALUE_KEYS: [&str; 5] = ["environment", "labels", "annotations", "sysctls", "storage_opt"];
 
-/// Keys where a text alone is a list of one.
+/// Keys that accept a single string instead of a list.
 const STRING_OR_LIST_KEYS: [&str; 7] = [
     "dns",
     "dns_opt",
@@ -21,7 +21,7 @@ const STRING_OR_LIST_KEYS: [&str; 7] = [
     "env_file",
 ];
 
-/// Brings the entries of a service into their one form.
+/// Normalizes a service's entries.
 pub(crate) fn service(service: &mut Map, base: &PathResolver) {
     legacy_keys(service);
     for key in NAME_VALUE_KEYS {
@@ -59,7 +59,7 @@ pub(crate) fn service(service: &mut Map, base: &PathResolver) {
     });
 }
 
-/// A build without a folder has that of the project.
+/// Defaults `build.context` to the project directory.
 pub(crate) fn default_build_context(service: &mut Node, directory: &Path) {
     let build = service.as_map_mut().and_then(|service| service.get_mut("build"));
     let Some(build) = build else { return };
@@ -69,7 +69,7 @@ pub(crate) fn default_build_context(service: &mut Node, directory: &Path) {
     }
 }
 
-/// A volume that is a folder of the host has its whole path.
+/// Makes the `device` path of a local bind volume absolute.
 pub(crate) fn volume(node: &mut Node, base: &PathResolver) {
     let is = |node: Option<&Node>, text: &str| node.and_then(Node::as_text) == Some(text);
     let options = node.get("driver_opts");
@@ -88,7 +88,7 @@ fn edit(map: &mut Map, key: &str, change: impl Fn(&mut Node)) {
     }
 }
 
-/// Keys of the first compose files, and what they are called now.
+/// Converts Compose version 1 keys to their current equivalents.
 fn legacy_keys(service: &mut Map) {
     if let Some(net) = service.remove("net") {
         service.entry("network_mode".to_owned()).or_insert(net);
@@ -113,7 +113,7 @@ fn legacy_keys(service: &mut Map) {
     }
 }
 
-/// A text alone is what stands below `key`.
+/// Expands a bare string to the mapping `{key: string}`.
 fn string_to_mapping(node: &mut Node, key: &str) {
     if matches!(node.value, Value::Text { .. }) {
         let location = node.location.clone();
@@ -130,7 +130,7 @@ fn string_to_list(node: &mut Node) {
     }
 }
 
-/// A list of `NAME=VALUE` as a mapping; a name alone has no value.
+/// Converts a `NAME=VALUE` list to a mapping. A bare name maps to null.
 pub(crate) fn pairs(node: &mut Node) {
     let Value::List(list) = &node.value else { return };
     let pair = |item: &Node| {
@@ -145,7 +145,7 @@ pub(crate) fn pairs(node: &mut Node) {
     }
 }
 
-/// A list of names as a mapping.
+/// Converts a list of names to a mapping.
 fn names_to_mapping(node: &mut Node, value: impl Fn(&SourceLocation) -> Node) {
     let Value::List(list) = &node.value else { return };
     let name = |item: &Node| Some((item.as_text()?.to_owned(), value(&item.location)));
@@ -154,7 +154,7 @@ fn names_to_mapping(node: &mut Node, value: impl Fn(&SourceLocation) -> Node) {
     }
 }
 
-/// Hosts as a list of `NAME:ADDRESS`.
+/// Converts `extra_hosts` to a list of `NAME:ADDRESS`.
 fn hosts(node: &mut Node) {
     match &mut node.value {
         Value::Map(map) => {

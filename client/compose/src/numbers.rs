@@ -1,11 +1,11 @@
-//! Numbers and truths without quotes where a text belongs, such as `VERSION: 1.10` in an environment: docker's programs read a
-//! number and write it anew, so 1.10 becomes 1.1. Files that people have were made to work that way.
+//! Unquoted numbers and booleans in string maps, such as `VERSION: 1.10` in `environment`. Docker Compose
+//! parses and reformats them (1.10 becomes 1.1), and existing files rely on that.
 
 use crate::fields::parse_bool;
 use crate::interpolate::Warnings;
 use crate::tree::{Node, Value};
 
-/// Keys with names and texts below them.
+/// Keys whose values are string maps.
 const STRING_MAP_KEYS: [&str; 8] = [
     "environment",
     "labels",
@@ -17,10 +17,10 @@ const STRING_MAP_KEYS: [&str; 8] = [
     "options",
 ];
 
-/// Powers of ten that they write without an exponent, where there is a point or one was.
+/// Decimal exponents for which Docker Compose prints a float without scientific notation.
 const FIXED_NOTATION_EXPONENTS: std::ops::Range<i32> = -4..6;
 
-/// Writes all such numbers of a tree anew; `path` is where it stands in its file.
+/// Reformats unquoted numbers in all string maps of a tree. `path` is the node's dotted path.
 pub(crate) fn rewrite(node: &mut Node, path: &str, warnings: &Warnings) {
     let key = path.rsplit('.').next().unwrap_or_default();
     let is_string_map = STRING_MAP_KEYS.contains(&key);
@@ -50,7 +50,7 @@ pub(crate) fn rewrite(node: &mut Node, path: &str, warnings: &Warnings) {
     }
 }
 
-/// What they make of a text without quotes; none where it stays as it is.
+/// Docker Compose's rendering of an unquoted scalar; `None` if unchanged.
 fn rewritten(text: &str) -> Option<String> {
     let changed = match text {
         "True" | "TRUE" => "true".to_owned(),
@@ -64,7 +64,7 @@ fn rewritten(text: &str) -> Option<String> {
     (changed != text).then_some(changed)
 }
 
-/// A whole number in base 10, 16 (`0x`), 8 (`0o` or a zero in front) or 2 (`0b`).
+/// Reformats an integer given in base 10, 16 (`0x`), 8 (`0o` or a leading zero) or 2 (`0b`).
 fn reformat_integer(text: &str) -> Option<String> {
     let (sign, digits) = match text.strip_prefix('-') {
         Some(digits) => ("-", digits),
@@ -85,7 +85,7 @@ fn reformat_integer(text: &str) -> Option<String> {
     Some(format!("{sign}{number}"))
 }
 
-/// A number with a point or an exponent.
+/// Reformats a number that has a decimal point or an exponent.
 fn reformat_float(text: &str) -> Option<String> {
     let is_number = |letter: char| letter.is_ascii_digit() || "+-.eE".contains(letter);
     let number: f64 = text.parse().ok().filter(|_| text.chars().all(is_number))?;

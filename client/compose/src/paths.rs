@@ -1,15 +1,15 @@
-//! Paths as people write them in compose files: from the folder of the project, or from their home. No file is looked at.
+//! Resolves paths in Compose files against the project or home directory, without accessing the file system.
 
 use std::path::{Component, Path, PathBuf};
 
-/// Where relative paths begin.
+/// The directories that relative and `~` paths resolve against.
 #[derive(Debug, Clone)]
 pub(crate) struct PathResolver {
     pub(crate) directory: PathBuf,
     pub(crate) home: Option<String>,
 }
 
-/// The same path without `.` and `..`.
+/// Lexically removes `.` and `..` from a path.
 pub(crate) fn clean_path(path: &Path) -> PathBuf {
     let mut plain = PathBuf::new();
     for part in path.components() {
@@ -24,13 +24,13 @@ pub(crate) fn clean_path(path: &Path) -> PathBuf {
     plain
 }
 
-/// Whether the first part of a volume is a path, and no name.
+/// Whether a volume source is a host path rather than a volume name.
 pub(crate) fn is_path(source: &str) -> bool {
     source.starts_with(['/', '.', '~'])
 }
 
 impl PathResolver {
-    /// The whole path.
+    /// Resolves a path to an absolute one.
     pub(crate) fn path(&self, text: &str) -> PathBuf {
         let home = self
             .home
@@ -46,7 +46,7 @@ impl PathResolver {
         self.path(text).to_string_lossy().into_owned()
     }
 
-    /// The whole path of a folder to build, unless it is elsewhere.
+    /// Makes a build context absolute, unless it is a URL, a Git repository or a service reference.
     pub(crate) fn context(&self, text: &str) -> String {
         let remote_prefixes = ["git@", "github.com/", "service:"];
         if text.contains("://") || remote_prefixes.iter().any(|prefix| text.starts_with(prefix)) {
@@ -56,7 +56,7 @@ impl PathResolver {
         }
     }
 
-    /// `SOURCE:TARGET[:MODE]` with the whole path of a source that is one.
+    /// Makes the source of `SOURCE:TARGET[:MODE]` absolute if it is a host path.
     pub(crate) fn volume(&self, text: &str) -> String {
         match text.split_once(':') {
             Some((source, rest)) if is_path(source) => format!("{}:{rest}", self.text(source)),

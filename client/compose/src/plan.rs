@@ -1,4 +1,4 @@
-//! Plans: single calls of the Engine API, each with those that must have been done before it.
+//! Plans: individual Engine API calls and the dependencies between them.
 
 mod container;
 mod engine_state;
@@ -17,87 +17,87 @@ pub use up::{Recreate, UpOptions};
 
 use crate::mounts::Upload;
 
-/// What is to be done, in an order that works one after the other, too.
+/// The steps to execute, topologically sorted so that they can also run sequentially.
 #[derive(Debug, Clone, Default)]
 pub struct Plan {
-    /// The calls.
+    /// The steps, in dependency order.
     pub steps: Vec<Step>,
-    /// What was noticed and is no failure.
+    /// Warnings found while planning.
     pub warnings: Vec<String>,
 }
 
-/// One call.
+/// One Engine API call in a plan.
 #[derive(Debug, Clone)]
 pub struct Step {
-    /// What it is about, such as `Container shop-web-1`.
+    /// The resource it affects, such as `Container shop-web-1`.
     pub subject: String,
-    /// The call.
+    /// The API call to make.
     pub call: Call,
-    /// Steps that must have been done, by their places in the plan.
+    /// Indexes of the steps that must complete first.
     pub after: Vec<usize>,
-    /// A failure of it is told and ends nothing.
+    /// If set, a failure is reported but does not abort the plan.
     pub optional: bool,
 }
 
-/// A call of the Engine API, or a state that is waited for by some.
+/// An Engine API call, or a wait for a container state.
 #[derive(Debug, Clone)]
 pub enum Call {
-    /// Makes a network.
+    /// Creates a network.
     CreateNetwork(Box<NetworkCreate>),
-    /// Makes a volume.
+    /// Creates a volume.
     CreateVolume(Box<VolumeCreate>),
-    /// Makes a container.
+    /// Creates a container.
     CreateContainer {
-        /// Its name.
+        /// The container name.
         name: String,
-        /// Of what.
+        /// The container's configuration.
         request: Box<CreateRequest>,
     },
-    /// Puts a file into a container that does not run yet.
+    /// Copies a file into a container before it starts.
     Upload {
-        /// Its name.
+        /// The container name.
         container: String,
-        /// The file.
+        /// The file to copy.
         file: Box<Upload>,
     },
     /// Starts a container.
     Start(String),
     /// Stops a container.
     Stop(String),
-    /// Stops a container and starts it.
+    /// Restarts a container.
     Restart(String),
     /// Kills a container.
     Kill(String),
-    /// Gives a container another name.
+    /// Renames a container.
     Rename {
-        /// Its name.
+        /// The current name or ID.
         from: String,
-        /// The other one.
+        /// The new name.
         to: String,
     },
-    /// Removes a container that does not run.
+    /// Removes a stopped container.
     Remove {
-        /// Its name or id.
+        /// The container's name or ID.
         container: String,
-        /// With its volumes that have no name.
+        /// Also remove its anonymous volumes.
         volumes: bool,
     },
-    /// Waits until a container is healthy; one without a health check fails.
+    /// Waits until a container is healthy. Fails if it has no health check.
     AwaitHealthy(String),
-    /// Waits until a container runs, and is healthy if it can be.
+    /// Waits until a container is running, and healthy if it has a health check.
     AwaitRunning(String),
-    /// Waits until a container has ended, which must have been well.
+    /// Waits until a container exits, and fails on a non-zero exit code.
     AwaitCompleted(String),
     /// Removes a network.
     RemoveNetwork(String),
     /// Removes a volume.
     RemoveVolume(String),
-    /// Removes an image, or its name.
+    /// Removes or untags an image.
     RemoveImage(String),
 }
 
 impl Call {
-    /// Words for what goes on, and for what is done.
+    /// The status labels shown while the call runs and after it completes.
     #[must_use]
     pub fn status_labels(&self) -> (&'static str, &'static str) {
         match self {
@@ -120,7 +120,7 @@ impl Call {
 }
 
 impl Plan {
-    /// Adds a step, and gives its place.
+    /// Adds a step and returns its index.
     pub(crate) fn add(&mut self, subject: impl Into<String>, call: Call, after: Vec<usize>) -> usize {
         self.steps.push(Step {
             subject: subject.into(),
@@ -132,7 +132,7 @@ impl Plan {
     }
 }
 
-/// One line for each step, with the places of those before it.
+/// Prints one line per step, with the indexes of its dependencies.
 impl fmt::Display for Plan {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (at, step) in self.steps.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! What files say when all is read: services, and the networks, volumes and texts that they share.
+//! A parsed Compose project: services and the networks, volumes, configs and secrets they share.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -13,59 +13,59 @@ use crate::service::Service;
 use crate::top_level::{configs_or_secrets, networks, volumes};
 use crate::tree::{Map, Node, Value};
 
-/// A project as its files have it.
+/// A project as defined by its Compose files.
 #[derive(Debug, Clone)]
 pub struct Project {
-    /// Its name, which begins the names of all that belongs to it.
+    /// The project name, used as the prefix of its resources' names.
     pub name: String,
-    /// Where relative paths begin.
+    /// The base directory for relative paths.
     pub directory: PathBuf,
-    /// Its files.
+    /// The project's Compose files.
     pub files: Vec<PathBuf>,
-    /// The services that are wanted: those without a profile, and those of the profiles that were asked for.
+    /// The enabled services: those without a profile, and those in an active profile.
     pub services: BTreeMap<String, Service>,
-    /// Services of other profiles.
+    /// Names of services in inactive profiles.
     pub disabled_services: BTreeSet<String>,
-    /// Networks by their names in the files.
+    /// Networks, keyed by their names in the Compose files.
     pub networks: BTreeMap<String, Network>,
-    /// Volumes by their names in the files.
+    /// Volumes, keyed by their names in the Compose files.
     pub volumes: BTreeMap<String, Volume>,
-    /// What was noticed and is no failure, with file and line.
+    /// Warnings from loading, with file and line.
     pub warnings: Vec<String>,
-    /// What stands between the parts of the names of containers and images.
+    /// Separator in generated container and image names.
     pub(crate) separator: char,
-    /// The files as one.
+    /// The merged top-level mapping of all files.
     pub(crate) top: Map,
 }
 
 /// A network of a project.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Network {
-    /// It is there already, and stays.
+    /// The network is managed outside the project, which never creates or removes it.
     pub external: bool,
-    /// How to make it; the name is the engine's.
+    /// The create request, with the network's name in the engine.
     pub create: NetworkCreate,
 }
 
 /// A volume of a project.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Volume {
-    /// It is there already, and stays.
+    /// The volume is managed outside the project, which never creates or removes it.
     pub external: bool,
-    /// How to make it; the name is the engine's.
+    /// The create request, with the volume's name in the engine.
     pub create: VolumeCreate,
 }
 
-/// What a configuration or a secret is.
+/// The source of a config or secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Content {
     File(String),
     Text(String),
-    /// It cannot be had; the text says why.
+    /// The content is unavailable, for the given reason.
     Missing(String),
 }
 
-/// What services are read with.
+/// Project-level data needed to parse a service.
 pub(crate) struct Context<'a> {
     pub(crate) environment: &'a dyn LoadEnvironment,
     pub(crate) warnings: &'a Warnings,
@@ -73,7 +73,7 @@ pub(crate) struct Context<'a> {
     pub(crate) project: &'a str,
     pub(crate) separator: char,
     pub(crate) directory: &'a Path,
-    /// Names of all services, whatever their profile.
+    /// Names of all services, including those in inactive profiles.
     pub(crate) services: &'a BTreeSet<String>,
     pub(crate) networks: &'a BTreeMap<String, Network>,
     pub(crate) volumes: &'a BTreeMap<String, Volume>,
@@ -81,15 +81,15 @@ pub(crate) struct Context<'a> {
     pub(crate) secrets: &'a BTreeMap<String, Content>,
 }
 
-/// The network of services that name none.
+/// The network for services that specify none.
 pub(crate) const DEFAULT: &str = "default";
 
-/// The services by name, as they stand in the files.
+/// The unparsed service definitions, by name.
 fn service_nodes(services: Option<Node>, top: &Map) -> Result<Map> {
     let Some(node) = services else {
         return match top.get("services") {
             Some(node) => Err(node.error("services: nothing stands below it")),
-            // Networks and volumes may have a file of their own.
+            // A file may define only networks and volumes.
             None => Ok(Map::new()),
         };
     };
@@ -105,7 +105,7 @@ impl Project {
     /// Reads the files of a project.
     ///
     /// # Errors
-    /// What is wrong, with file, line and key.
+    /// Fails on invalid input, naming the file, line and key.
     pub fn load(options: &LoadOptions, environment: &dyn LoadEnvironment) -> Result<Self> {
         let warnings = Warnings::default();
         let loaded = Loader::new(environment, &warnings, &options.current_dir).load(options)?;
@@ -175,7 +175,7 @@ impl Project {
         Ok(project)
     }
 
-    /// Services need services that are there, and not each other in a circle.
+    /// Checks that required dependencies exist and have no cycles.
     fn check_dependencies(&self) -> Result<()> {
         for service in self.services.values() {
             for (name, dependency) in &service.depends_on {
@@ -195,7 +195,7 @@ impl Project {
             .map(drop)
     }
 
-    /// These services, each behind those that it needs.
+    /// Sorts services topologically, dependencies first.
     pub(crate) fn dependency_order(&self, names: &BTreeSet<String>) -> Result<Vec<String>> {
         let mut left: BTreeSet<&String> = names.iter().collect();
         let mut ordered = Vec::new();
@@ -225,10 +225,10 @@ impl Project {
         Ok(ordered)
     }
 
-    /// The named services with all that they need, or all when none is named.
+    /// The named services with their transitive dependencies, or all services if none is named.
     ///
     /// # Errors
-    /// A name that no service has.
+    /// Fails on an unknown service name.
     pub fn with_dependencies(&self, named: &[String], no_deps: bool) -> Result<BTreeSet<String>> {
         self.check_names(named)?;
         if named.is_empty() {
@@ -248,10 +248,10 @@ impl Project {
         Ok(found)
     }
 
-    /// Refuses names that no service has.
+    /// Checks that all named services exist.
     ///
     /// # Errors
-    /// The first of them.
+    /// Fails with the first unknown name.
     pub fn check_names(&self, named: &[String]) -> Result<()> {
         match named.iter().find(|name| !self.services.contains_key(*name)) {
             Some(name) => Err(ComposeError::Usage(format!("no such service: {name}"))),
@@ -260,7 +260,7 @@ impl Project {
     }
 }
 
-/// Services that are wanted, and the names of the others.
+/// Splits services by profile into the enabled ones and the names of the rest.
 fn split_profiles(nodes: Map, profiles: &[String], named: &[String]) -> (Map, BTreeSet<String>) {
     let mut profiles: BTreeSet<String> = profiles.iter().cloned().collect();
     let of = |node: &Node| -> Vec<String> {

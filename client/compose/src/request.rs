@@ -1,4 +1,4 @@
-//! From a service to the request that makes one of its containers.
+//! Builds container create requests from a service.
 
 use berth_wire::docker::{CreateRequest, EndpointSettings, NetworkingConfig};
 use sha2::{Digest as _, Sha256};
@@ -7,10 +7,10 @@ use crate::names;
 use crate::project::Project;
 use crate::service::{ContainerRef, Service};
 
-/// The network that containers without one of their own are in; there, links are all that they know of each other.
+/// Docker's default network, where containers can find each other only through links.
 const BRIDGE: &str = "bridge";
 
-/// The names of a service's containers as they are now, or will be.
+/// Returns a service's current or planned container names.
 pub(crate) type ContainerNameLookup<'a> = &'a dyn Fn(&str) -> Vec<String>;
 
 impl Project {
@@ -26,18 +26,18 @@ impl Project {
         format!("{name}{separator}{service}{separator}{number}")
     }
 
-    /// Whether the files give the image of a service its name.
+    /// Whether the Compose files name the service's image explicitly.
     #[must_use]
     pub fn has_explicit_image_name(&self, service: &Service) -> bool {
         service.build.is_none() || service.image != self.default_image_name(service)
     }
 
-    /// The name that the image of a service has where the files give none.
+    /// The image name for a service without an `image` key.
     pub(crate) fn default_image_name(&self, service: &Service) -> String {
         format!("{}{}{}", self.name, self.separator, service.name)
     }
 
-    /// The names that containers of a service get.
+    /// The names that a service's containers will have.
     pub(crate) fn names_of(&self, service: &str) -> Vec<String> {
         let Some(service) = self.services.get(service) else {
             return vec![self.name_of_container(service, 1)];
@@ -47,7 +47,7 @@ impl Project {
             .collect()
     }
 
-    /// What every container of a service is made of. It has no number yet, nor the labels of compose.
+    /// The create request common to all of a service's containers, without replica number or Compose labels.
     pub(crate) fn base_request(&self, service: &Service, names_of: ContainerNameLookup<'_>) -> CreateRequest {
         let first = |other: &ContainerRef| match other {
             ContainerRef::Container(name) => name.clone(),
@@ -85,7 +85,8 @@ impl Project {
         }
     }
 
-    /// Its place in a network: it is called as its service there, and knows those by links who are there, too.
+    /// A service's endpoint settings for one network: its name as an alias, and links to containers on the
+    /// same network.
     fn endpoint(
         &self,
         service: &Service,
@@ -122,7 +123,8 @@ impl Project {
         settings
     }
 
-    /// Links on the bridge network. Programs of that time read `DB_1_PORT` and `PROJECT_DB_1_PORT`, too.
+    /// Links on the default bridge network. Legacy applications also expect variables such as `DB_1_PORT` and
+    /// `PROJECT_DB_1_PORT`.
     fn legacy_links(&self, service: &Service, names_of: ContainerNameLookup<'_>) -> Vec<String> {
         let mut links = Vec::new();
         for (other, alias) in &service.shares.links {
@@ -143,9 +145,9 @@ impl Project {
         links
     }
 
-    /// What changes when containers must be made anew.
+    /// The service's config hash. Containers are recreated when it changes.
     pub(crate) fn hash(&self, service: &Service) -> String {
-        // How many containers another service has is no change of this one.
+        // Scaling another service must not change this service's hash.
         let first = |name: &str| self.names_of(name).into_iter().take(1).collect();
         let request = self.base_request(service, &first);
         let document = serde_json::json!([request, service.uploads, service.platform]);
@@ -153,7 +155,7 @@ impl Project {
         digest.iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
-    /// The request for one container, with all labels.
+    /// The create request for one container, with all Compose labels.
     pub(crate) fn request(
         &self,
         service: &Service,

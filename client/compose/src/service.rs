@@ -1,4 +1,4 @@
-//! One service: what its containers are made of, and what it needs of others.
+//! A Compose service: its container configuration and dependencies.
 
 mod build;
 mod dependencies;
@@ -24,60 +24,59 @@ use crate::tree::Node;
 /// A service of a project.
 #[derive(Debug, Clone)]
 pub struct Service {
-    /// Its name.
+    /// The service name.
     pub name: String,
-    /// Where it stands.
+    /// Where the service is defined.
     pub(crate) location: SourceLocation,
-    /// The image of its containers; that of a service that is built has a name, too.
+    /// The image name; generated if the service only has a `build`.
     pub image: String,
     /// How the image is built.
     pub build: Option<Build>,
-    /// When the image is fetched.
+    /// When to pull the image.
     pub pull: PullPolicy,
-    /// For which platform.
+    /// The image platform.
     pub platform: Option<String>,
-    /// How many containers it has.
+    /// The number of replicas.
     pub scale: u32,
-    /// The name of its only container, where the file gives one.
+    /// The explicit `container_name`, which allows only one replica.
     pub container_name: Option<String>,
-    /// Whether `up` shows its output.
+    /// Whether `up` shows the service's output.
     pub attach: bool,
-    /// What must have happened to others before it starts.
+    /// The services that must reach a condition before this one starts.
     pub depends_on: BTreeMap<String, Dependency>,
-    /// Files that are put into its containers.
+    /// Files to copy into the service's containers.
     pub uploads: Vec<Upload>,
-    /// Volumes of the project that it has.
+    /// The project volumes that the service uses.
     pub(crate) volumes: Vec<String>,
-    /// The networks of the project that it is in, that of its mode first.
+    /// The project networks that the service joins. The first is used as its network mode.
     pub(crate) networks: Vec<(String, EndpointSettings)>,
     pub(crate) shares: dependencies::SharedResources,
     pub(crate) config: ContainerConfig,
     pub(crate) host: HostConfig,
 }
 
-/// When an image is fetched.
+/// When to pull an image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum PullPolicy {
-    /// When it is not here.
+    /// Pull if the image is not present locally.
     #[default]
     Missing,
-    /// At each `up`.
+    /// Pull on every `up`.
     Always,
-    /// When it is not here, or was fetched longer ago than these seconds.
+    /// Pull if the image is missing or was pulled more than this many seconds ago.
     After(u64),
-    /// Never.
+    /// Never pull.
     Never,
-    /// It is built at each `up`.
+    /// Build the image on every `up`.
     Build,
 }
 
-/// Seconds of a day.
 const SECONDS_PER_DAY: u64 = 24 * 3600;
 
-/// Keys that mean something and are not served.
+/// Valid Compose service keys that Berth does not support, with descriptions.
 const UNSUPPORTED_KEYS: [(&str, &str); 13] = [
     ("gpus", "graphics processors (gpus)"),
-    ("credential_spec", "accounts of Windows (credential_spec)"),
+    ("credential_spec", "Windows service accounts (credential_spec)"),
     ("provider", "services that a program provides (provider)"),
     ("models", "language models (models)"),
     (
@@ -86,8 +85,8 @@ const UNSUPPORTED_KEYS: [(&str, &str); 13] = [
     ),
     ("post_start", "commands after the start (post_start)"),
     ("pre_stop", "commands before the stop (pre_stop)"),
-    ("cpu_count", "a limit of Windows (cpu_count)"),
-    ("cpu_percent", "a limit of Windows (cpu_percent)"),
+    ("cpu_count", "a Windows-only limit (cpu_count)"),
+    ("cpu_percent", "a Windows-only limit (cpu_percent)"),
     ("cpu_rt_period", "real-time scheduling (cpu_rt_period)"),
     ("cpu_rt_runtime", "real-time scheduling (cpu_rt_runtime)"),
     ("storage_opt", "storage options (storage_opt)"),
@@ -95,7 +94,7 @@ const UNSUPPORTED_KEYS: [(&str, &str); 13] = [
 ];
 
 impl Service {
-    /// Reads a service that is in its one form.
+    /// Parses a normalized service definition.
     pub(crate) fn read(name: &str, node: Node, context: &Context<'_>) -> Result<Self> {
         let location = node.location.clone();
         let mut fields = Fields::new(node, format!("services.{name}"), context.warnings)?;
@@ -157,7 +156,7 @@ impl Service {
 
 fn pull_policy(text: &str) -> std::result::Result<PullPolicy, &'static str> {
     match text {
-        // `refresh` without a length of time means the same to docker-compose.
+        // docker-compose treats `refresh` without a duration as `missing`.
         "" | "missing" | "if_not_present" | "refresh" => Ok(PullPolicy::Missing),
         "always" => Ok(PullPolicy::Always),
         "never" => Ok(PullPolicy::Never),
@@ -173,7 +172,7 @@ fn pull_policy(text: &str) -> std::result::Result<PullPolicy, &'static str> {
     }
 }
 
-/// A length of time of numbers with w, d, h, m or s, such as `1d12h`.
+/// Parses a duration with units w, d, h, m or s, such as `1d12h`.
 fn seconds(text: &str) -> Option<u64> {
     let (mut sum, mut rest) = (0_u64, text);
     while !rest.is_empty() {
@@ -206,7 +205,7 @@ fn mounts(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<Mounts> {
     Ok(mounts)
 }
 
-/// The networks that it is in. With a mode of its own it is in none of the project's.
+/// Parses a service's networks. A service with `network_mode` joins no project network.
 fn networks(
     fields: &mut Fields<'_>,
     host: &mut HostConfig,

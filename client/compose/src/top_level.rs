@@ -1,4 +1,4 @@
-//! What services share: networks, volumes, and the texts of configurations and secrets.
+//! Parses the top-level `networks`, `volumes`, `configs` and `secrets`.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::names;
 use crate::project::{Content, DEFAULT, Network, Volume};
 use crate::tree::Node;
 
-/// `external: true`, or the early `external: {name: NAME}`.
+/// Parses `external: true` or the legacy `external: {name: NAME}`.
 fn external(fields: &mut Fields<'_>) -> Result<(bool, Option<String>)> {
     let Some(node) = fields.take("external") else {
         return Ok((false, None));
@@ -25,7 +25,7 @@ fn external(fields: &mut Fields<'_>) -> Result<(bool, Option<String>)> {
     }
 }
 
-/// Whether it exists without the project, and its name.
+/// Returns whether a resource is external, and its name in the engine.
 fn resource_name(fields: &mut Fields<'_>, project: &str, key: &str) -> Result<(bool, String)> {
     let (external, external_name) = external(fields)?;
     let default_name = if external {
@@ -70,7 +70,7 @@ pub(crate) fn networks(top: &mut Fields<'_>, project: &str) -> Result<BTreeMap<S
     Ok(all)
 }
 
-/// None where nothing is said of them.
+/// Parses `ipam`; `None` if it is empty.
 fn parse_ipam(mut fields: Fields<'_>) -> Result<Option<NetworkIpam>> {
     let mut config = Vec::new();
     let path = format!("{}.config", fields.path);
@@ -142,7 +142,7 @@ pub(crate) fn configs_or_secrets(
         let variable = fields.text("environment")?;
         fields.finish();
         let content = match (file, text, variable) {
-            // Who does not use it is not bothered by it.
+            // Defer the error until a service uses this config or secret.
             _ if external => Content::Missing("not supported: what a cluster keeps (external)".to_owned()),
             (Some(file), None, None) => Content::File(file),
             (None, Some(text), None) => Content::Text(text),

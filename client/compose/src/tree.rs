@@ -1,22 +1,22 @@
-//! A file as a tree that knows its lines. Scalars stay as they were written: `22:22` is a text, and `1.10` is not 1.1.
+//! A YAML tree with line numbers. Scalars keep their source text: `22:22` is a string, and `1.10` is not 1.1.
 
 use std::collections::BTreeMap;
 
 use crate::error::{ComposeError, SourceLocation};
 
-/// What later files do to what earlier ones say.
+/// How a value combines with the same key in earlier files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum MergeMode {
-    /// Both count, as the key has it.
+    /// Merge both values, by the key's rules.
     #[default]
     Merge,
-    /// `!override`: this alone counts.
+    /// `!override`: replace the earlier value.
     Replace,
-    /// `!reset`: as if it stood nowhere.
+    /// `!reset`: remove the earlier value.
     Reset,
 }
 
-/// A value and where it stands; what has a key has the key's line.
+/// A YAML value with its source location. A mapping value has its key's line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Node {
     pub(crate) location: SourceLocation,
@@ -24,13 +24,13 @@ pub(crate) struct Node {
     pub(crate) merge_mode: MergeMode,
 }
 
-/// What stands there.
+/// A YAML value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Value {
     Null,
     Text {
         text: String,
-        /// Without quotes: a number or a truth, if it looks like one.
+        /// The scalar was unquoted, so it may be read as a number or boolean.
         plain: bool,
     },
     List(Vec<Node>),

@@ -1,6 +1,6 @@
-//! Text to trees: anchors are resolved, merge keys (`<<`) too, and what could grow without end has limits.
+//! Parses YAML into trees, resolving anchors and merge keys (`<<`) within size and depth limits.
 //!
-//! The parser is a port of the one that docker's own programs have a port of, so both take and refuse the same texts.
+//! Both this parser and Docker's are ports of libyaml, so they accept and reject the same input.
 
 mod tag_workaround;
 
@@ -13,22 +13,22 @@ use libyaml_safer::{Event, EventData, Parser, ScalarStyle};
 use crate::error::{Result, SourceLocation};
 use crate::tree::{Map, MergeMode, Node, Value};
 
-/// Bytes of a file; a longer one is refused.
+/// Maximum size of a Compose file.
 pub const MAX_FILE_BYTES: usize = 4 << 20;
 
-/// Values of a file when every alias is written out; one more is refused with its line. A few lines could mean gigabytes.
+/// Maximum number of nodes after alias expansion. Without a limit, a few lines could expand to gigabytes.
 const MAX_NODES: usize = 100_000;
 
-/// Lists and mappings in each other; one more is refused with its line.
+/// Maximum nesting depth of lists and mappings.
 const MAX_DEPTH: usize = 100;
 
-/// The key of YAML 1.1 that takes the entries of other mappings over.
+/// The YAML 1.1 merge key, which imports the entries of other mappings.
 const MERGE_KEY: &str = "<<";
 
-/// The tag that makes a text of everything.
+/// The `!!str` tag, which forces a scalar to be a string.
 const STRING_TAG: &str = "tag:yaml.org,2002:str";
 
-/// What an alias stands for, with its size.
+/// An anchored node, with its node count and depth.
 #[derive(Debug, Clone)]
 struct Anchored {
     node: Node,
@@ -36,17 +36,17 @@ struct Anchored {
     depth: usize,
 }
 
-/// A list or mapping that has begun.
+/// A list or mapping that is still being parsed.
 struct OpenCollection {
     node: Node,
     anchor: Option<String>,
-    /// Nodes before it.
+    /// The total node count when this collection started.
     before: usize,
-    /// The deepest below it so far.
+    /// The maximum depth of its children so far.
     depth: usize,
     /// The key whose value comes next.
     key: Option<Node>,
-    /// What merge keys bring.
+    /// The values of its merge keys (`<<`).
     merged: Vec<Node>,
 }
 
@@ -58,7 +58,7 @@ struct Builder<'a> {
     documents: Vec<Node>,
 }
 
-/// Reads the documents of a file; one without content is `Null`, and so is the only one of a file without any.
+/// Parses a file's YAML documents. An empty document is `Null`, and an empty file yields one `Null`.
 pub(crate) fn parse(file: &Arc<str>, text: &str) -> Result<Vec<Node>> {
     let start = SourceLocation {
         file: file.clone(),
@@ -78,7 +78,7 @@ pub(crate) fn parse(file: &Arc<str>, text: &str) -> Result<Vec<Node>> {
         documents: Vec::new(),
     };
     let input = tag_workaround::insert_tabs(text);
-    // The parser wants an end of the last line.
+    // The parser requires a final newline.
     let lacks_newline = !text.ends_with('\n');
     let mut parser = Parser::new();
     parser.set_input(
@@ -112,12 +112,12 @@ pub(crate) fn parse(file: &Arc<str>, text: &str) -> Result<Vec<Node>> {
     Ok(builder.documents)
 }
 
-/// The parser counts from 0.
+/// Converts the parser's 0-based line number to 1-based.
 fn line_of(line: u64) -> usize {
     usize::try_from(line).unwrap_or(usize::MAX).saturating_add(1)
 }
 
-/// What people do to a line that YAML does not take, in better words than a parser has.
+/// Recognizes common YAML mistakes in a line, to give a clearer message than the parser's.
 fn common_mistake(line: &str) -> Option<&'static str> {
     let indent = &line[..line.len() - line.trim_start().len()];
     if indent.contains('\t') {
@@ -131,7 +131,7 @@ fn common_mistake(line: &str) -> Option<&'static str> {
     }
 }
 
-/// The parser's words and line, or better ones.
+/// The line and message for a parse error, preferring a common mistake found nearby.
 fn explain(text: &str, line: usize, info: &str) -> (usize, String) {
     let mut near = text.lines().enumerate().skip(line.saturating_sub(2)).take(3);
     let found = near.find_map(|(at, line)| Some((at + 1, common_mistake(line)?.to_owned())));
@@ -194,14 +194,14 @@ impl Builder<'_> {
         }
     }
 
-    /// What an alias stands for, written out.
+    /// Expands an alias.
     fn alias(&mut self, anchor: &str, location: SourceLocation) -> Result<()> {
         if self
             .open
             .iter()
             .any(|open| open.anchor.as_deref() == Some(anchor))
         {
-            return Err(location.error("the alias stands within what it means"));
+            return Err(location.error("the alias refers to a node that contains it"));
         }
         let Some(found) = self.anchors.get(anchor) else {
             return Err(location.error(format!("*{anchor}: nothing above has the anchor &{anchor}")));
@@ -227,9 +227,7 @@ impl Builder<'_> {
         tag: Option<&str>,
     ) -> Result<()> {
         if self.open.len() >= MAX_DEPTH {
-            return Err(location.error(format!(
-                "more than {MAX_DEPTH} lists and mappings stand in each other"
-            )));
+            return Err(location.error(format!("more than {MAX_DEPTH} lists and mappings are nested")));
         }
         let mut node = Node::new(location, value);
         node.merge_mode = merge_mode_for_tag(tag);
@@ -258,15 +256,13 @@ impl Builder<'_> {
         self.add(open.node, open.anchor, nodes, open.depth + 1)
     }
 
-    /// A whole value, where it belongs.
+    /// Adds a completed node to its parent collection, or as a document.
     fn add(&mut self, mut node: Node, anchor: Option<String>, nodes: usize, depth: usize) -> Result<()> {
         if self.nodes > MAX_NODES {
             return Err(too_many(&node.location));
         }
         if self.open.len() + depth > MAX_DEPTH {
-            return Err(node.error(format!(
-                "more than {MAX_DEPTH} lists and mappings stand in each other"
-            )));
+            return Err(node.error(format!("more than {MAX_DEPTH} lists and mappings are nested")));
         }
         if let Some(anchor) = anchor {
             let node = node.clone();
@@ -285,7 +281,7 @@ impl Builder<'_> {
                     return Ok(());
                 };
                 let Some(name) = key.as_text().map(ToOwned::to_owned) else {
-                    return Err(key.error("a name belongs there, and a colon after it"));
+                    return Err(key.error("expected a name followed by a colon"));
                 };
                 node.location = key.location;
                 if name == MERGE_KEY {
@@ -309,7 +305,7 @@ fn too_many(location: &SourceLocation) -> crate::error::ComposeError {
     ))
 }
 
-/// Entries of a merge key: what the mapping says itself counts, then the first that says it.
+/// Applies a merge key. The mapping's own entries win, then the first merged mapping that has the key.
 fn apply_merge_key(map: &mut Map, merged: Node) -> Result<()> {
     match merged.value {
         Value::Map(entries) => {
@@ -322,7 +318,7 @@ fn apply_merge_key(map: &mut Map, merged: Node) -> Result<()> {
         Value::Null => Ok(()),
         Value::Text { .. } => Err(merged
             .location
-            .error("<<: a mapping belongs there, or a list of them")),
+            .error("<<: expected a mapping or a list of mappings")),
     }
 }
 
@@ -330,7 +326,7 @@ fn apply_merge_key(map: &mut Map, merged: Node) -> Result<()> {
 mod tests {
     use super::*;
 
-    /// A tree on one line, with the lines of its texts.
+    /// Formats a tree on one line, with the line number of each key.
     fn format_tree(node: &Node) -> String {
         match &node.value {
             Value::Null => "null".to_owned(),
@@ -399,11 +395,14 @@ mod tests {
         for (text, expected) in [
             ("a: 1\nb: 2\na: 3", "f line 3: a: it stands in line 1 already"),
             ("a: *x", "f line 1: *x: nothing above has the anchor &x"),
-            ("a: &x [*x]", "f line 1: the alias stands within what it means"),
-            ("[a]: b", "f line 1: a name belongs there, and a colon after it"),
+            (
+                "a: &x [*x]",
+                "f line 1: the alias refers to a node that contains it",
+            ),
+            ("[a]: b", "f line 1: expected a name followed by a colon"),
             (
                 "a:\n  <<: x",
-                "f line 2: <<: a mapping belongs there, or a list of them",
+                "f line 2: <<: expected a mapping or a list of mappings",
             ),
             (
                 "name:\u{a0}x\nb:\n  c: d\n",
@@ -442,7 +441,7 @@ mod tests {
         let chain: String = (1..200)
             .map(|at| format!("a{at}: &a{at} [*a{}]\n", at - 1))
             .collect();
-        assert!(read(&format!("a0: &a0 x\n{chain}")).contains("stand in each other"));
+        assert!(read(&format!("a0: &a0 x\n{chain}")).contains("are nested"));
         let long = " ".repeat(MAX_FILE_BYTES + 1);
         assert!(read(&long).starts_with("f: 4194305 bytes are more"));
     }

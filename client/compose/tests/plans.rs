@@ -1,5 +1,5 @@
-//! Plans against an engine that is a few lists: what `up` makes is left alone by the next one, changes touch what they must, and
-//! `down` leaves nothing.
+//! Runs plans against an in-memory engine: `up` is idempotent, changes recreate only the affected containers,
+//! and `down` removes everything.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -35,7 +35,7 @@ fn project(text: &'static str) -> Project {
     Project::load(&options, &File(text)).expect("a project")
 }
 
-/// An engine that does what it is told, one call after the other.
+/// An in-memory engine that executes a plan's calls sequentially.
 #[derive(Default)]
 struct FakeEngine {
     resources: ExistingResources,
@@ -147,7 +147,7 @@ fn steps(plan: &Plan) -> String {
     plan.steps.iter().map(line).collect::<Vec<_>>().join(", ")
 }
 
-/// What `up` does with these files and options to a shop that runs.
+/// The steps that `up` plans for this file and options while the `shop` project is running.
 fn change(text: &'static str, options: &UpOptions) -> String {
     let shop = project(SHOP);
     let mut engine = FakeEngine::with_images(&shop);
@@ -167,10 +167,10 @@ fn changes_recreate_only_affected_containers() {
     let without =
         "services:\n  db:\n    image: db\n    volumes: [\"data:/data\", /cache]\nvolumes: {data: {}}\n";
     let plain = UpOptions::default();
-    // What `up` has made is left alone, whatever is in no file, too.
+    // A second `up` changes nothing, and orphans are kept by default.
     assert_eq!(change(SHOP, &plain), "");
     assert_eq!(change(without, &plain), "");
-    // Whoever shares the network of a new container is made anew with it.
+    // A container that shares a recreated container's network namespace is recreated too.
     assert_eq!(
         change(changed, &plain),
         format!("{}, {}", recreate_steps("web-1"), recreate_steps("side-1"))
@@ -237,7 +237,7 @@ fn down_removes_all_selected_resources() {
     let shop = project(SHOP);
     let mut engine = FakeEngine::with_images(&shop);
     engine.execute(&shop.up(&engine.resources, &UpOptions::default()).expect("a plan"));
-    // The files are not needed: labels say in which order.
+    // No Compose files are needed: the order comes from labels.
     let stop = Plan::on_existing(&engine.resources, None, &[], ContainerAction::Stop);
     assert_eq!(steps(&stop), "Stopping side-1, Stopping web-1, Stopping db-1");
     let start = Plan::on_existing(&engine.resources, None, &[], ContainerAction::Start);
@@ -319,7 +319,7 @@ fn up_recovers_from_interruption_at_any_step() {
         assert_eq!(plan.steps.len(), 15);
         plan.steps.truncate(done);
         engine.execute(&plan);
-        // An engine lists the newest first.
+        // The engine lists the newest containers first.
         engine.resources.containers.reverse();
         if starts {
             engine.execute(&Plan::on_existing(

@@ -1,7 +1,8 @@
-//! Compose files as people have them, several in each text of `projects/`, and what comes of each.
+//! Golden tests: each file in `projects/` holds several realistic Compose projects and their expected results.
 //!
-//! A case begins with `##` and its name, and behind `=>` stands what the engine is asked for. A text that does not match is
-//! written anew below the target directory, for comparison. `tests/clients` asks docker's own Compose about the same cases.
+//! A case starts with `## NAME`, and the expected engine calls follow `=>`. On a mismatch, the actual output
+//! is written to the target directory for diffing. `tests/clients` runs the same cases through Docker
+//! Compose.
 
 #[path = "projects/case.rs"]
 mod case;
@@ -22,7 +23,7 @@ fn outcome(case: &Case) -> Result<String, String> {
         lines.push(format!("project: {}", project.name));
     }
     let calls = case.calls(&project)?;
-    // What is printed means the same when it is read again.
+    // The output of `compose config` must parse back to the same project.
     let printed = case.printed(project.yaml());
     let again = printed.project().and_then(|project| printed.calls(&project));
     assert_eq!(again.as_ref(), Ok(&calls), "{}", project.yaml());

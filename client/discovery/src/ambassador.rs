@@ -1,4 +1,4 @@
-//! Ambassadors: ports that lead to services wherever they run, after a copy of the store's services.
+//! The ambassador: proxies local ports to service instances on any host, using a local cache of the store's services.
 
 mod balancer;
 mod connector;
@@ -24,26 +24,26 @@ use crate::services::{SharedServices, follow};
 pub use balancer::{PortRule, Target};
 pub use route::{Route, RouteTimeouts};
 
-/// How long open connections may go on when the process is to end; then they are cut.
+/// Grace period for open connections at shutdown, after which they are closed.
 const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
-/// All that runs for `berth ambassador`.
+/// The running tasks of `berth ambassador`.
 #[derive(Debug)]
 pub struct Ambassador {
     routes: Vec<Arc<Route>>,
-    /// Says that no more connections are taken.
+    /// Signals the listeners to stop accepting connections.
     stop: watch::Sender<bool>,
     clients: JoinSet<()>,
-    /// What goes on for ever beside them.
+    /// Background tasks, cancelled on drop.
     _background: JoinSet<()>,
 }
 
 impl Ambassador {
-    /// Begins to pass on what comes at the ports; `services` is the copy that their routes go by, and it follows the store from
-    /// here on. The figures are served at `metrics`. It must run in a Tokio runtime.
+    /// Starts proxying the ports, keeps the routes' `services` cache in sync with the store, and serves
+    /// metrics on `metrics`. Requires a Tokio runtime.
     ///
     /// # Errors
-    /// When the process cannot listen for the signal that asks for the figures.
+    /// Fails if the handler for SIGUSR1, which logs statistics, cannot be installed.
     pub fn start(
         store: EtcdClient,
         services: SharedServices,
@@ -77,19 +77,18 @@ impl Ambassador {
         })
     }
 
-    /// Takes nothing more, and gives what is open a moment to end.
+    /// Stops accepting connections and gives open ones a grace period to finish.
     pub async fn shutdown(mut self) {
         self.stop.send_replace(true);
         let ended = async { while self.clients.join_next().await.is_some() {} };
         if timeout(SHUTDOWN_GRACE_PERIOD, ended).await.is_err() {
-            tracing::info!("connections that are still open are cut");
+            tracing::info!("closing connections that are still open");
         }
         stats::log(self.routes.iter().map(Arc::as_ref));
     }
 }
 
-/// Leads the clients of one port to a service until the future is dropped. The caller keeps the route's copy of the services up
-/// to date.
+/// Proxies one port to a service until the future is dropped. The caller keeps the route's service cache up to date.
 pub async fn proxy_link(port: Port, route: Route) {
     let route = Arc::new(route);
     let (_stop_sender, stopped) = watch::channel(false);
@@ -99,7 +98,7 @@ pub async fn proxy_link(port: Port, route: Route) {
     }
 }
 
-/// Leads the clients of a port to a service until `stopped` says so, and returns when the last connection has ended.
+/// Proxies a port to a service until `stopped` is set, then waits for the last connection to close.
 async fn proxy_port(port: Port, route: Arc<Route>, stopped: watch::Receiver<bool>) {
     match port {
         Port::Tcp(listener) => streams::serve(listener, route, stopped).await,

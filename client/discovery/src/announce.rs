@@ -1,23 +1,25 @@
-//! The bundling: running containers of the engine become keys of the store, and stay there only while they run.
+//! The announcer: registers the engine's running containers as keys in the store, and removes the keys when they stop.
 //!
-//! `PREFIX/NAME/PORT-PROTOCOL` has the address of one container; NAME is its own name, and again that of its service. Further
-//! ones of that name stand beside it as `PORT-PROTOCOL.ID`; when the first goes, one of them takes its place. No key is written
-//! over that somebody else holds: it is made when there is none, and changed and removed only with the value that was written
-//! here. What was written is kept in a file, so that the next engine on the same data knows its own keys.
+//! The primary key `PREFIX/NAME/PORT-PROTOCOL` holds one container's address; it is written with both the
+//! container name and the service name as NAME. Further instances use secondary keys, `PORT-PROTOCOL.ID`, and
+//! one is promoted when the primary's container stops. Other writers' keys are never overwritten: keys are
+//! created only if absent, and changed or deleted by compare-and-swap. Written keys are saved to a file, so
+//! that a restarted engine recognizes its own.
 //!
 //! ```text
 //!   engine: list of containers ──► keys that are wanted ─┐
 //!                                                        ├─► decide ──► writes ──► store
 //!   store: events, listings ────► keys that are known ───┘                │
 //!                       ▲                                                 │
-//!                       └──────── answers, refusals ◄─────────────────────┘
+//!                       └──────── responses, errors ◄─────────────────────┘
 //! ```
 //!
-//! The list is a level and not an edge: the announcer compares what should be there with what is, and never replays starts and stops.
-//! So it does not matter which news was lost while the store was away or the engine restarted.
+//! The announcer is level-triggered: it reconciles desired with actual state and never replays starts and
+//! stops. Events missed during a store outage or an engine restart therefore do not matter.
 //!
-//! Where the store knows transactions, all writes about a container are one, and all keys of the engine share one lease. With other
-//! stores each key is written and renewed by itself. Some layouts also go into the keyspace of v3 (`v3.rs`).
+//! If the store supports transactions, each container's writes are atomic and all of the engine's keys share
+//! one lease. Otherwise each key is written and renewed individually. Some layouts are also written to the v3
+//! keyspace (`v3.rs`).
 
 mod diff;
 mod directories;
@@ -68,107 +70,109 @@ use transactions::ChangeLogCache;
 use v3::V3Writer;
 use warnings::SettingsWarnings;
 
-/// Refreshes in one life of a key: two may fail before it goes.
+/// Number of refreshes per TTL. Two may fail before a key expires.
 const REFRESHES_PER_TTL: u32 = 3;
 
-/// First pause after a failure; it doubles up to [`MAX_BACKOFF`].
+/// Initial retry delay; it doubles up to [`MAX_BACKOFF`].
 const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 
-/// Longest pause while the store is away, also bounded by the time between two refreshes.
+/// Maximum retry delay while the store is unreachable, further capped by the refresh interval.
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
 
-/// Longest wait for one answer: a member that hangs must not cost the lives of all keys.
+/// Maximum request timeout, so that a hung member cannot make all keys expire.
 pub const MAX_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The least of it. In between it is the time between two refreshes: after one without an answer the next comes in time.
+/// Minimum request timeout. Between the limits the timeout equals the refresh interval, so a timed-out
+/// refresh does not delay the next.
 const MIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Longest time that the last look at the keys may hold up the end of the engine; what is left goes by its TTL.
+/// How long the final key update may delay engine shutdown. Remaining keys expire by TTL.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Decisions of one round. Each that meets something unknown learns it; where others are always faster, a pause comes first.
+/// Maximum attempts per reconciliation. Each conflict refreshes the cache; if other writers keep winning, the
+/// announcer backs off.
 const MAX_ATTEMPTS: usize = 8;
 
-/// What becomes of the keys when the engine ends.
+/// What to do with the keys when the engine shuts down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeysAtShutdown {
-    /// The containers end too.
+    /// Delete the keys, because the containers stop too.
     Delete,
-    /// They run on: each key has its whole time once more, in which the next engine comes.
+    /// The containers keep running: renew each key's full TTL, to last until the engine restarts.
     Keep,
 }
 
-/// Hears what has become of the lists of containers that the announcer was given.
+/// Callback for the result of syncing a container list to the store.
 pub trait SyncObserver: std::fmt::Debug + Send + Sync {
-    /// The store has what this list has, and no more.
+    /// The store now matches this container list exactly.
     fn on_synced(&self, containers: Registrations);
 
-    /// The store is away: nothing more can be done about this list now.
+    /// The store is unreachable, so this list cannot be synced for now.
     fn on_sync_failed(&self, containers: Registrations);
 }
 
-/// How the store is written to.
+/// How keys are written to the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum WriteMode {
-    /// It has to be asked.
+    /// The store has not been probed for transaction support yet.
     Unknown,
     Transactions,
     SingleWrites,
 }
 
-/// What is registered: where, and for how long without a refresh.
+/// Keeps registrations in the store under a key prefix, with a TTL.
 #[derive(Debug)]
 pub struct Announcer {
     store: EtcdClient,
     prefix: String,
     ttl: u64,
-    /// Where others reach this host.
+    /// This host's advertised address.
     advertised: Option<String>,
-    /// The name of this host, as keys have it.
+    /// The host name used in keys.
     hostname: String,
-    /// Where the engine's own API answers others; empty if it does not.
+    /// The external URL of the engine's API; empty if it is not exposed.
     engine: String,
-    /// The name of the network with the engine's bridges; empty without an engine.
+    /// Identifies the network that holds the engine's bridges; empty without an engine.
     network: String,
     layouts: Vec<RegistryLayout>,
     registered: RegisteredKeys,
     known: KnownKeys,
     key_cache: DesiredKeyCache,
     write_mode: WriteMode,
-    /// When all keys got their whole time last; none if they are to have it now.
+    /// When all keys were last renewed; `None` forces a renewal now.
     renewed: Option<Instant>,
-    /// What others do to the keys below the directory of services.
+    /// A watch on the services directory, to see other writers' changes.
     events: Option<ResumableWatch>,
     lists: ChangeLogCache,
-    /// The last directory that was looked at in turn, and whether it is time for the next ones.
+    /// Cursor of the round-robin directory resync, and whether its next batch is due.
     resync_cursor: String,
     is_resync_due: bool,
-    /// The file has writes as doubtful that were answered since.
+    /// The state file still lists writes as unconfirmed that the store has since acknowledged.
     is_unsaved: bool,
     /// Directories that may be empty by now.
     emptied: BTreeSet<String>,
-    /// Keys that the store has refused, so that each is told once.
+    /// Keys that the store rejected, so that each is logged only once.
     refused: BTreeSet<String>,
     warnings: SettingsWarnings,
-    /// Whoever stops a container waits for this.
+    /// Notified after each sync. Stopping a container waits for this.
     confirmation: Option<Box<dyn SyncObserver>>,
-    /// None without a cluster.
+    /// `None` outside a cluster.
     fencing: Option<Fencing>,
 }
 
-/// The store did not answer, or not as a store that works.
+/// The store did not respond, or returned a server error.
 #[derive(Debug)]
 struct StoreUnavailable(SdkError);
 
-/// The directory of all services as `--prefix` gives it, without a slash at the end.
+/// Normalizes `--prefix` to the services directory, without a trailing slash.
 pub fn services_directory(prefix: &str) -> String {
-    // As the store writes its keys: with one slash where somebody has typed two.
+    // Collapse repeated slashes, as the store does.
     let names = prefix.split('/').filter(|name| !name.is_empty());
     names.map(|name| format!("/{name}")).collect()
 }
 
 impl Announcer {
-    /// An announcer below `prefix` whose keys live for `ttl` seconds without it.
+    /// Creates an announcer that writes keys under `prefix` with a TTL of `ttl` seconds.
     pub fn new(
         store: EtcdClient,
         prefix: &str,
@@ -208,32 +212,33 @@ impl Announcer {
         }
     }
 
-    /// The same for containers of an engine, whose bridges are in this network. Where its own API answers others is told, too.
+    /// Sets the engine's bridge network and the external URL of its API, both of which are published.
     pub fn with_engine(mut self, network: &str, url: String) -> Self {
         network.clone_into(&mut self.network);
         self.engine = url;
         self
     }
 
-    /// The same with keys in these layouts, and in no others.
+    /// Sets the key layouts to write.
     pub fn with_layouts(mut self, layouts: Vec<RegistryLayout>) -> Self {
         self.layouts = layouts;
         self
     }
 
-    /// The same, and it says what it has carried out.
+    /// Sets the observer that is notified after each sync.
     pub fn with_observer(mut self, confirmation: impl SyncObserver + 'static) -> Self {
         self.confirmation = Some(Box::new(confirmation));
         self
     }
 
-    /// The same for a host of a cluster. The client of the store has to have the hosts' key.
+    /// Enables fencing for a cluster host. The store client must hold the cluster's host key.
     pub fn with_fencing(mut self, fencing: Option<Fencing>) -> Self {
         self.fencing = fencing;
         self
     }
 
-    /// Keeps the keys as the engine says until `stop`, and then does with them what that says; without a word it takes them.
+    /// Syncs the keys with `running` until `stop` says to delete or keep them. If its sender is dropped, the
+    /// keys are deleted.
     pub async fn run(
         mut self,
         mut running: watch::Receiver<Registrations>,
@@ -273,7 +278,7 @@ impl Announcer {
                     if !std::mem::replace(&mut is_unreachable, true) {
                         tracing::warn!(
                             error = error.chain(),
-                            "the store is away, trying again until it is back"
+                            "the store is unreachable, retrying until it is back"
                         );
                     }
                     let delay = backoff;
@@ -285,7 +290,7 @@ impl Announcer {
                 shutdown_action = &mut stop => break shutdown_action,
                 changed = running.changed() => {
                     if changed.is_err() {
-                        // The engine is gone; its end will be followed by the stop.
+                        // The engine has exited; the stop signal will follow.
                         break (&mut stop).await;
                     }
                 }
@@ -304,7 +309,7 @@ impl Announcer {
         self.withdraw(last, v3).await;
     }
 
-    /// Leaves the keys of these containers in both keyspaces, and no others.
+    /// Final sync: keeps only these containers' keys, in both the v2 and v3 keyspaces.
     async fn withdraw(&mut self, last: Registrations, v3: V3Writer) {
         v3.update(self, Arc::clone(&last));
         let (result, _) = tokio::join!(
@@ -328,7 +333,7 @@ impl Announcer {
         }
     }
 
-    /// The last round.
+    /// The final reconciliation and cleanup at shutdown.
     async fn final_reconcile(&mut self, containers: &[Arc<Registration>]) -> Result<(), StoreUnavailable> {
         self.reconcile(containers).await?;
         self.save_confirmed_writes();
@@ -353,7 +358,7 @@ impl Announcer {
         })
     }
 
-    /// What is to be there. Keys of containers that have not changed are those of the last time.
+    /// Computes the desired keys, reusing cached ones for unchanged containers.
     fn desired_keys(&mut self, running: &[Arc<Registration>]) -> DesiredKeys {
         let host_settings = HostSettings {
             prefix: &self.prefix,
@@ -379,11 +384,11 @@ impl Announcer {
         self.key_cache.desired()
     }
 
-    /// One round: what should not be there goes, what should be is written, and all is renewed when it is time. False when others
-    /// were faster each time.
+    /// Deletes stale keys, writes missing ones and renews all when due. Returns false if every attempt lost a
+    /// race with another writer.
     async fn reconcile(&mut self, containers: &[Arc<Registration>]) -> Result<bool, StoreUnavailable> {
         if containers.is_empty() && self.known.ours.is_empty() && self.write_mode == WriteMode::Unknown {
-            // An engine without containers has nothing to say to the store.
+            // An engine without containers does not need to contact the store.
             self.renewed = Some(Instant::now());
             return Ok(true);
         }
@@ -409,14 +414,14 @@ impl Announcer {
         Ok(false)
     }
 
-    /// Has what is known follow what is wanted by one decision. True when there was nothing to decide.
+    /// Diffs desired against known keys once and applies the writes. Returns true if there was nothing to write.
     async fn apply_diff(&mut self, desired: &DesiredKeys) -> Result<bool, StoreUnavailable> {
-        // Only a failure leaves a key in doubt, and the decision after it is about all keys.
+        // Only a failure leaves a key unconfirmed, and the diff after a failure covers all keys.
         let mut unsure = match desired.scope {
             None => self.known.unconfirmed_directories(),
             Some(_) => BTreeSet::new(),
         };
-        // Whoever stands beside a key takes its place.
+        // Before releasing a primary key, list its directory to find a secondary to promote.
         unsure.extend(
             released_primary_keys(desired, &self.known)
                 .into_iter()
@@ -437,13 +442,13 @@ impl Announcer {
         Ok(false)
     }
 
-    /// Finds out what the store knows, and what is in it.
+    /// Probes the store for transaction support, lists the existing keys and starts the watch.
     async fn detect_write_mode(&mut self) -> Result<(), StoreUnavailable> {
         self.known.refused.clear();
         self.known.leases = self.acquire_lease().await?;
         self.lists.clear();
         let index = self.resync_directory(&self.prefix.clone()).await?;
-        // A directory that may not be read has no index.
+        // The index is 0 if we lack permission to read the directory.
         let next = (index > 0).then_some(index + 1);
         self.events =
             Some(ResumableWatch::new(&self.store, &self.prefix, true, next).streaming(RELIST_INTERVAL));
@@ -457,7 +462,7 @@ impl Announcer {
         Ok(())
     }
 
-    /// Gives all keys their whole time once more.
+    /// Resets the TTL of all keys.
     async fn renew(&mut self) -> Result<(), StoreUnavailable> {
         self.key_cache.mark_all_dirty();
         self.known.refused.clear();
@@ -487,17 +492,17 @@ impl Announcer {
         }
     }
 
-    /// Says what was written.
+    /// Logs a successful write and updates the bookkeeping.
     fn record_write(&mut self, write: &Write) {
         let Write {
             key, to, container, ..
         } = write;
-        // Documents say the same at more length, and a renewal nothing new.
+        // Do not log renewals, or instance documents, which repeat the same information.
         let should_log = write.from != write.to && !key.contains("/_");
         match (to, container) {
             (Some(_), _) if !should_log => {}
             (Some(value), Some(_)) => tracing::info!(key, value, ttl = self.ttl, "registered"),
-            (Some(value), None) => tracing::info!(key, value, "left to the next one"),
+            (Some(value), None) => tracing::info!(key, value, "handed over to the next instance"),
             (None, _) => {
                 if should_log {
                     tracing::info!(key, "no longer registered");
@@ -509,8 +514,8 @@ impl Announcer {
         self.is_unsaved = true;
     }
 
-    /// A refusal of the key itself is told and left; everything else means that the store is away, and whether the key was
-    /// written is unknown: the next round finds out.
+    /// Logs and skips a key that the store rejected. Any other error is an outage with an unknown write
+    /// outcome, which the next reconciliation resolves.
     fn handle_write_error(&mut self, key: &str, error: SdkError) -> Result<(), StoreUnavailable> {
         self.key_cache.mark_all_dirty();
         if !error.is_store_refusal() {

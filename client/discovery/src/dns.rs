@@ -1,5 +1,5 @@
-//! Services by DNS: `SERVICE.berth` is answered from a copy of the keys that engines write, to whoever asks at a port of this
-//! host and to containers.
+//! DNS service discovery: resolves `SERVICE.berth` from a local cache of the registrations, for containers
+//! and for clients of this host's DNS ports.
 
 mod answer;
 mod cache;
@@ -32,14 +32,14 @@ use server::{LazyCacheSync, Server};
 use udp::UdpServer;
 pub use zone::Zone;
 
-/// The ports of `--listen-dns`: taken, and not answered yet.
+/// The `--listen-dns` sockets, bound but not yet serving.
 #[derive(Debug)]
 pub struct DnsListeners {
     zone: Option<Arc<Zone>>,
     ports: Vec<(UdpSocket, TcpListener)>,
 }
 
-/// Answers until it is dropped.
+/// A DNS server that runs until dropped.
 #[derive(Debug)]
 pub struct DnsServer {
     names: Option<ContainerResolver>,
@@ -49,7 +49,7 @@ pub struct DnsServer {
     tasks: JoinSet<()>,
 }
 
-/// What containers are answered.
+/// Resolves service names for containers.
 #[derive(Debug, Clone)]
 struct ContainerResolver {
     zone: Arc<Zone>,
@@ -82,14 +82,14 @@ impl ServiceNames for ContainerResolver {
 }
 
 impl DnsListeners {
-    /// The ports, each bound for UDP and TCP, and the domain of the services; without one there are no names of services.
+    /// Takes the services' DNS zone and the bound UDP and TCP sockets. Without a zone, service names are disabled.
     #[must_use]
     pub fn new(zone: Option<Zone>, ports: Vec<(UdpSocket, TcpListener)>) -> Self {
         let zone = zone.map(Arc::new);
         Self { zone, ports }
     }
 
-    /// Where it will answer.
+    /// The listen addresses.
     #[must_use]
     pub fn addresses(&self) -> Vec<SocketAddr> {
         let ports = self.ports.iter();
@@ -98,13 +98,13 @@ impl DnsListeners {
             .collect()
     }
 
-    /// Nobody can ask.
+    /// Whether there are no listeners.
     pub fn is_empty(&self) -> bool {
         self.ports.is_empty()
     }
 
-    /// Answers from the keys below `prefix`; without a store there is no service. It must run in a Tokio runtime. For
-    /// containers the services are known before somebody asks.
+    /// Starts serving the registrations under `prefix` (none without a store). Requires a Tokio runtime. With
+    /// `for_containers`, they are loaded immediately instead of on the first query.
     pub fn serve(
         self,
         store: Option<EtcdClient>,
@@ -146,7 +146,7 @@ impl DnsListeners {
         });
         for (datagrams, connections) in self.ports {
             if let Ok(address) = datagrams.local_addr() {
-                tracing::info!(dns = %address, "services are answered by DNS");
+                tracing::info!(dns = %address, "serving DNS for services");
             }
             let datagrams = UdpServer::serve(datagrams, Arc::clone(&shared_server));
             server.datagrams.push(datagrams.context("--listen-dns")?);
@@ -173,20 +173,20 @@ impl Drop for DnsServer {
 }
 
 impl DnsServer {
-    /// What the containers of an engine are answered; none where there are no names of services.
+    /// The service name resolver for the engine's containers; `None` if service names are disabled.
     pub fn names(&self) -> Option<Arc<dyn ServiceNames>> {
         let names = self.names.clone()?;
         Some(Arc::new(names))
     }
 
-    /// The copy of the services that containers are answered from; none where there are no names of services.
+    /// The service cache behind the containers' resolver; `None` if service names are disabled.
     pub fn services(&self) -> Option<SharedServices> {
         self.names.as_ref().map(|names| names.services.clone())
     }
 
-    /// Has the containers in these networks answered like programs of this host, if they ask at its ports.
+    /// Treats queries to the DNS ports from containers in these networks like queries from local processes.
     pub fn allow_networks(&self, networks: impl ContainerNetworks + 'static) {
-        // There is one engine in a process.
+        // Set only once, since a process has a single engine.
         let _ = self.containers.set(Box::new(networks));
     }
 }

@@ -1,4 +1,4 @@
-//! Where services answer, out of the keys below the directory of services: for whatever acts on them without DNS.
+//! Parses service endpoints from the keys under the services directory, for consumers other than DNS.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -8,44 +8,44 @@ use serde::Deserialize;
 use crate::announce::parse_endpoint_key;
 use crate::reachability::{Reachability, bridge_reachability, is_host_local};
 
-/// The directory of the documents about instances, below that of the services.
+/// Subdirectory of the services directory that holds instance documents.
 pub const INSTANCES_DIR: &str = "_instances";
 
-/// Longest text that is taken over from a document, in characters. Engines write no longer ones.
+/// Maximum length of a string read from an instance document, in characters. Engines never write longer ones.
 const MAX_TEXT_CHARS: usize = 16 << 10;
 
-/// One port of an instance that can be used. The order does not change when an instance takes the place of another one.
+/// One usable port of a service instance. The sort order is unaffected when an instance takes over another's key.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ServiceEndpoint {
-    /// The port that the instance itself has.
+    /// The port the instance listens on.
     pub port: u16,
     /// `tcp` or `udp`.
     pub protocol: String,
     /// `host:port`
     pub address: String,
-    /// The short id of the instance; empty where nobody tells it.
+    /// The instance's short ID; empty if unknown.
     pub id: String,
 }
 
-/// What is known of an instance but its address. Every text is one that users wrote.
+/// Metadata from an instance document. All strings are untrusted user input.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct Instance {
-    /// The container's own name.
+    /// The container name.
     pub name: String,
-    /// Its short id.
+    /// The short container ID.
     pub id: String,
-    /// The name of its host.
+    /// The name of the instance's host.
     pub host: String,
-    /// The network with the bridge that its addresses are on; empty where they count everywhere.
+    /// ID of the network namespace whose bridge has the instance's addresses; empty if they are valid on all hosts.
     pub network: String,
-    /// Its tags.
+    /// The instance's tags.
     pub tags: Vec<String>,
-    /// Its ports.
+    /// The instance's ports.
     pub ports: Vec<InstancePort>,
-    /// `healthy`, or why it is not found.
+    /// `healthy`, or the state that excludes the instance from discovery.
     pub state: String,
-    /// The same in words.
+    /// Human-readable explanation of `state`.
     pub reason: String,
 }
 
@@ -53,15 +53,15 @@ pub struct Instance {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct InstancePort {
-    /// `ip:port`; empty while there is none.
+    /// `ip:port`; empty until an address is assigned.
     pub address: String,
-    /// That is on a bridge of its host.
+    /// The address is on a bridge network of the instance's host.
     pub bridge: bool,
 }
 
 impl ServiceEndpoint {
-    /// What a key below the directory of a service says; none for keys that are something else, and for values that could not
-    /// stand in a file of settings.
+    /// Parses a key and value under a service's directory. Returns `None` for other kinds of keys, and for
+    /// values that are unsafe to put in a config file.
     pub fn new(name: &str, value: &str) -> Option<Self> {
         let (port, protocol, id) = parse_endpoint_key(name).filter(|_| !name.contains('/'))?;
         let (host, host_port) = value.rsplit_once(':')?;
@@ -74,12 +74,12 @@ impl ServiceEndpoint {
         })
     }
 
-    /// Whether another one is the same port at the same address, whoever has it.
+    /// Whether both have the same port, protocol and address, ignoring the instance ID.
     pub fn is_same_endpoint(&self, other: &Self) -> bool {
         (self.port, &self.protocol, &self.address) == (other.port, &other.protocol, &other.address)
     }
 
-    /// The host without the brackets of IPv6, and the port there.
+    /// Splits the address into host (without IPv6 brackets) and port.
     pub fn host_and_port(&self) -> (&str, u16) {
         let (host, port) = self.address.rsplit_once(':').unwrap_or_default();
         let host = host.trim_start_matches('[').trim_end_matches(']');
@@ -87,7 +87,7 @@ impl ServiceEndpoint {
     }
 }
 
-/// The documents about instances among these files.
+/// Parses the instance documents among these keys.
 pub fn documents<'a>(
     directory: &str,
     entries: impl IntoIterator<Item = (&'a str, &'a str)>,
@@ -97,7 +97,7 @@ pub fn documents<'a>(
     documents.map(|(_, document)| Instance::new(document)).collect()
 }
 
-/// The places of all services below `directory`, by their names, with whoever has them.
+/// The endpoints of all services under `directory`, by service name, with their instance IDs filled in.
 pub fn services<'a>(
     directory: &str,
     entries: impl IntoIterator<Item = (&'a str, &'a str)>,
@@ -121,7 +121,7 @@ pub fn services<'a>(
     services
 }
 
-/// Who has which place, by the documents about instances.
+/// Maps endpoints to the instances that own them, based on instance documents.
 #[derive(Debug, Default)]
 pub struct EndpointOwners<'a> {
     by_address: BTreeMap<&'a str, Vec<&'a Instance>>,
@@ -129,7 +129,7 @@ pub struct EndpointOwners<'a> {
 }
 
 impl<'a> EndpointOwners<'a> {
-    /// By these documents.
+    /// Indexes these instance documents.
     pub fn new(documents: &'a [Instance]) -> Self {
         let mut owners = Self::default();
         for instance in documents.iter().filter(|instance| !instance.id.is_empty()) {
@@ -142,13 +142,13 @@ impl<'a> EndpointOwners<'a> {
         owners
     }
 
-    /// The instance that a place names.
+    /// The instance with the endpoint's ID.
     pub fn owner_of(&self, endpoint: &ServiceEndpoint) -> Option<&'a Instance> {
         self.by_id.get(endpoint.id.as_str()).copied()
     }
 
-    /// Notes whose the places of a service are that say nothing of it: one that has the address, and no place of its own beside
-    /// them. On two hosts several may have one address.
+    /// Fills in missing instance IDs. Instances on different hosts can share an address, so this picks one
+    /// that has the address and no ID-suffixed key of its own.
     pub fn fill_ids(&self, endpoints: &mut [ServiceEndpoint]) {
         let with_id = endpoints.iter().filter(|endpoint| !endpoint.id.is_empty());
         let with_id: BTreeSet<ServiceEndpoint> = with_id.cloned().collect();
@@ -165,14 +165,15 @@ impl<'a> EndpointOwners<'a> {
         }
     }
 
-    /// Whether a place is somebody else's from here: the address of a container counts only on its own host, and this one has the
-    /// same subnet.
+    /// Whether the endpoint's address would reach the wrong container from this host, because it is a bridge
+    /// address of another host that uses the same subnet.
     pub fn is_shadowed(&self, endpoint: &ServiceEndpoint) -> bool {
         let instance = self.owner_of(endpoint);
         instance.is_some_and(|instance| instance.reachability(&endpoint.address) == Reachability::Shadowed)
     }
 
-    /// Whether it takes more documents to say that: under the own name of a container stand only its keys.
+    /// Whether more instance documents are needed to detect shadowed addresses. Documents are stored by
+    /// service name, so none exist under a container's name.
     pub fn needs_more_documents(&self, endpoints: &[ServiceEndpoint]) -> bool {
         let mut unknown = endpoints
             .iter()
@@ -185,7 +186,7 @@ impl<'a> EndpointOwners<'a> {
 }
 
 impl Instance {
-    /// Reads a document. One that cannot be read says nothing.
+    /// Parses an instance document. An invalid one yields default values.
     pub fn new(document: &str) -> Self {
         let mut instance: Self = serde_json::from_str(document).unwrap_or_default();
         let texts = [
@@ -201,12 +202,12 @@ impl Instance {
         instance
     }
 
-    /// Whether one of its ports has this address.
+    /// Whether any of the instance's ports has this address.
     pub fn has_address(&self, address: &str) -> bool {
         self.ports.iter().any(|port| port.address == address)
     }
 
-    /// Where an address of it leads from here.
+    /// Whether this address of the instance is reachable from this host.
     fn reachability(&self, address: &str) -> Reachability {
         let mut ports = self.ports.iter();
         let is_bridged = ports.any(|port| port.bridge && port.address == address);
@@ -220,13 +221,13 @@ impl Instance {
     }
 }
 
-/// A text that cannot begin a line of its own in whatever it is written into.
+/// Strips control characters and limits the length, so that the text cannot inject lines into generated files.
 pub fn sanitize(text: &str) -> String {
     let chars = text.chars().filter(|c| !c.is_control());
     chars.take(MAX_TEXT_CHARS).collect()
 }
 
-/// An address, or a name of letters that names have.
+/// Whether the string is an IP address or contains only hostname characters.
 pub fn is_host(host: &str) -> bool {
     let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
     if let Some(address) = bare {
@@ -285,11 +286,11 @@ mod tests {
         let endpoints = &services("/s", entries, &owners)["web"];
         let ids: Vec<&str> = endpoints.iter().map(|endpoint| endpoint.id.as_str()).collect();
         assert_eq!(ids, ["aa", "bb"]);
-        // Nothing here has the address.
+        // The address does not exist on this host.
         assert!(!endpoints.iter().any(|endpoint| owners.is_shadowed(endpoint)));
         let far = r#"{"id":"aa","ports":[{"address":"127.0.0.1:80","bridge":true}],"network":"far:1"}"#;
         let far = [Instance::new(far)];
-        let endpoint = |name: &str| ServiceEndpoint::new(name, "127.0.0.1:80").expect("a place");
+        let endpoint = |name: &str| ServiceEndpoint::new(name, "127.0.0.1:80").expect("an endpoint");
         assert!(EndpointOwners::new(&far).is_shadowed(&endpoint("80-tcp.aa")));
         assert!(!EndpointOwners::new(&far).is_shadowed(&endpoint("80-tcp.bb")));
     }

@@ -1,12 +1,12 @@
-//! Numbers of the keys API's errors, as far as commands act on them.
+//! The etcd v2 keys API error codes that commands handle.
 
-/// The store has no such key, or no longer.
+/// The key does not exist.
 pub const KEY_NOT_FOUND: u16 = 100;
-/// The key has another value or index than the write wants.
+/// The key does not match `prevValue` or `prevIndex`.
 pub const COMPARE_FAILED: u16 = 101;
-/// A key that was to be new is there.
+/// The key to be created already exists.
 pub const KEY_EXISTS: u16 = 105;
-/// The history of the store no longer reaches back to where a watch went on.
+/// The watch index is older than the store's event history.
 pub const HISTORY_CLEARED: u16 = 401;
-/// From this number on the store says that it could not carry a request out, not that it refuses it.
+/// Codes from this one up mean that the store failed to process the request, not that it rejected it.
 pub const FIRST_RAFT_ERROR: u16 = 300;

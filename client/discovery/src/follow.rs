@@ -1,14 +1,14 @@
-//! Directories of the store as they are now, and again whenever they have changed.
+//! List and watch: returns the contents of store directories now and after every change.
 //!
 //! ```text
 //!   list ──► watch from the index of the list ──► a change ──► quiet? ──► list again
 //!     ▲                                                                      │
-//!     └── the store is away, its history has gone, or it has begun anew ◄────┘
+//!     └── store unreachable, event history cleared, or store was reset ◄─────┘
 //! ```
 //!
-//! A follower lists the whole directory after a change and does not apply events to a copy: it cannot drift from the store, and a burst
-//! of changes costs one list. [`crate::services`] applies events, since DNS answers from its copy at any moment; it lists again whenever
-//! an event may be missing.
+//! A follower relists the whole directory after a change instead of applying events to a cache, so it cannot
+//! drift and a burst of changes costs one listing. [`crate::services`] does apply events, because DNS needs
+//! its cache at all times; it relists whenever an event may have been missed.
 
 mod events;
 mod watches;
@@ -23,50 +23,51 @@ use tokio::time::sleep;
 pub use events::{EventOrGap, ResumableWatch, code, not_found_index};
 pub use watches::Watches;
 
-/// After this time all is read anew without a change: a member that vanished without a word ends no watch.
+/// Relist after this long without a change, because a member that dies silently does not close its watches.
 pub const RELIST_INTERVAL: Duration = Duration::from_secs(30);
 
-/// For how long a daemon keeps a connection to the store for its next request: longer than the time between two renewals, and well
-/// below the minute after which a member closes it.
+/// How long a daemon keeps an idle store connection for reuse: longer than the renewal interval, and well
+/// below the member's one-minute idle timeout.
 pub const IDLE_CONNECTION_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// First pause while the store is away; it doubles up to [`MAX_BACKOFF`].
+/// Initial retry delay while the store is unreachable; doubles up to [`MAX_BACKOFF`].
 const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 
-/// Longest pause while the store is away: changes after its return are seen so much later at most.
+/// Maximum retry delay, which limits how late changes are noticed after the store recovers.
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
 
-/// Keys with their values, in their order.
+/// Values by key, sorted by key.
 pub type KeyValueMap = BTreeMap<String, String>;
 
-/// How a burst of changes becomes one.
+/// Debounce settings for coalescing a burst of changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Debounce {
-    /// How long it must be quiet after a change.
+    /// Required quiet period after the last change.
     pub quiet: Duration,
-    /// After how long nobody waits for that any more.
+    /// Maximum total time to wait for a quiet period.
     pub max_delay: Duration,
 }
 
-/// The time until the clock shows a whole multiple of `period`. What all hosts do at such moments, the store does for all at once.
+/// Time until the wall clock reaches a multiple of `period`. Aligning all hosts this way lets the store batch
+/// their requests.
 #[must_use]
 pub fn until_multiple_of(period: Duration) -> Duration {
-    // A clock before 1970 is as good as any.
+    // A clock before 1970 is harmless here.
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let into = u64::try_from(now.as_millis() % period.as_millis().max(1)).unwrap_or(0);
     period - Duration::from_millis(into)
 }
 
-/// Pauses between tries to reach the store, and says once that it is away and once that it is back.
+/// Exponential backoff for store requests. Logs once when the store becomes unreachable and once when it recovers.
 #[derive(Debug, Default)]
 pub struct StoreBackoff {
     delay: Option<Duration>,
-    /// How it is said; none where others say it.
+    /// Logging callback; `None` if outages are logged elsewhere.
     log: Option<fn(&str)>,
 }
 
 impl StoreBackoff {
-    /// One that says it by this.
+    /// Creates a backoff that logs through this callback.
     #[must_use]
     pub fn with_logger(log: fn(&str)) -> Self {
         Self {
@@ -75,12 +76,12 @@ impl StoreBackoff {
         }
     }
 
-    /// Waits before the next try; `meanwhile` says what holds until then.
+    /// Sleeps before the next retry. `impact` describes the effect of the outage for the log.
     pub async fn wait(&mut self, impact: &str, error: &SdkError) {
         self.wait_with_reason(impact, &error.chain()).await;
     }
 
-    /// The same for a reason in words.
+    /// Like `wait`, with the reason given as a string.
     pub async fn wait_with_reason(&mut self, impact: &str, reason: &str) {
         let delay = self.delay.unwrap_or_else(|| {
             self.log(&format!("{impact} until the store is back: {reason}"));
@@ -90,7 +91,7 @@ impl StoreBackoff {
         sleep(delay).await;
     }
 
-    /// The same, but gives a failure back that no waiting helps against: a refusal, or a certificate.
+    /// Like `wait`, but returns non-retryable errors, such as a rejected request or a certificate error.
     pub async fn wait_if_retryable(&mut self, impact: &str, failures: Failures) -> Result<(), Failures> {
         if !failures.may_pass() {
             return Err(failures);
@@ -99,7 +100,7 @@ impl StoreBackoff {
         Ok(())
     }
 
-    /// The store has answered.
+    /// Resets the backoff after a successful request.
     pub fn reset(&mut self) {
         if self.delay.take().is_some() {
             self.log("the store is back");
@@ -113,29 +114,29 @@ impl StoreBackoff {
     }
 }
 
-/// Follows some directories.
+/// Lists and watches a set of store directories.
 #[derive(Debug)]
 pub struct Follower {
     store: EtcdClient,
     directories: Vec<String>,
     debounce: Debounce,
     watches: Option<Watches>,
-    /// A change was seen, and what is there now was not read yet.
+    /// A change was detected but the directories have not been relisted yet.
     needs_relist: bool,
     backoff: StoreBackoff,
 }
 
-/// What is there, and which keys have gone since the last time because their time was over.
+/// The current contents, and the keys that expired since the previous listing.
 #[derive(Debug)]
 pub struct Change {
-    /// What is there.
+    /// The current keys and values.
     pub files: KeyValueMap,
-    /// Keys whose time was over since the last time.
+    /// Keys whose TTL expired since the previous listing.
     pub expired: Vec<String>,
 }
 
 impl Follower {
-    /// A follower of these directories.
+    /// Creates a follower for these directories.
     pub fn new(store: &EtcdClient, directories: Vec<String>, debounce: Debounce) -> Self {
         Self {
             store: store.clone(),
@@ -147,29 +148,30 @@ impl Follower {
         }
     }
 
-    /// The same without a word about a store that is away.
+    /// Disables logging of store outages.
     #[must_use]
     pub fn silent(mut self) -> Self {
         self.backoff = StoreBackoff::default();
         self
     }
 
-    /// The same, which says by this that the store is away or back.
+    /// Logs store outages and recoveries through this callback.
     #[must_use]
     pub fn with_logger(mut self, log: fn(&str)) -> Self {
         self.backoff = StoreBackoff::with_logger(log);
         self
     }
 
-    /// All files, at once at the first time and then after a change, or after [`RELIST_INTERVAL`]. While the store is away it does
-    /// not return. It may be dropped and called again. What is refused at the first time is a failure; later it may be allowed again.
+    /// Returns all keys: immediately on the first call, then after a change or after [`RELIST_INTERVAL`].
+    /// Blocks while the store is unreachable. Cancel-safe. A rejected request is an error on the first call;
+    /// later it is retried, since access may be restored.
     pub async fn next(&mut self) -> Result<Change, Failures> {
         if let Some(watches) = self.watches.as_ref().filter(|_| !self.needs_relist) {
             let has_changed = tokio::select! {
                 () = watches.changes() => true,
                 () = sleep(RELIST_INTERVAL) => false,
             };
-            // From here on it is known to whoever calls again.
+            // Set before the next await so that cancellation does not lose the change.
             self.needs_relist = true;
             if has_changed {
                 watches.wait_until_quiet(self.debounce).await;
@@ -194,7 +196,7 @@ impl Follower {
         }
     }
 
-    /// What is there is to be given once more: it could not be used.
+    /// Makes the next call relist immediately, for a caller that could not apply the last result.
     pub fn force_relist(&mut self) {
         self.needs_relist = true;
     }
@@ -210,7 +212,7 @@ impl Follower {
     }
 }
 
-/// The files that are `key` or stand below it, and the index of the store at which it was so.
+/// Returns the keys at or under `key`, and the store index of the listing.
 pub async fn list(store: &EtcdClient, key: &str) -> Result<(KeyValueMap, u64), Failures> {
     let mut files = KeyValueMap::new();
     match store.send(&KeysCall::get(key, true, true, false)).await {

@@ -1,5 +1,5 @@
-//! How services stand in the store: keys and documents of containers are announced here, followed, and read. DNS and
-//! ambassadors lead clients to them.
+//! Service discovery: registers containers in the store, and reads and watches the registrations. DNS and
+//! ambassadors route clients to them.
 #![forbid(unsafe_code)]
 
 pub mod ambassador;

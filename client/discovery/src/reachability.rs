@@ -1,5 +1,5 @@
-//! Whether a container is reached from here at the address that its engine tells. That is one on a bridge, and counts only on its
-//! own host: elsewhere nobody has it, or another container.
+//! Checks whether a container's registered address is reachable from this host. A bridge address is only
+//! valid on its own host; elsewhere it may be unroutable or belong to another container.
 
 use std::net::Ipv4Addr;
 use std::os::unix::fs::MetadataExt;
@@ -7,25 +7,25 @@ use std::sync::OnceLock;
 
 use berth_netlink::route_lookup::{RouteKind, routes_to};
 
-/// Another one after each start of the kernel, and the same for all that runs on it.
+/// The boot ID: changes on every boot and is shared by all processes on the same kernel.
 const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
 
 /// The network namespace of this process.
 const NETNS_PATH: &str = "/proc/self/ns/net";
 
-/// Where an address leads from here.
+/// Whether an instance's address reaches that instance from this host.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reachability {
-    /// To the instance that is registered there.
+    /// The address reaches the registered instance.
     #[default]
     Reachable,
-    /// Nowhere: nobody has made a route to it.
+    /// There is no specific route to the address.
     NoRoute,
-    /// To whatever has that address here.
+    /// The address belongs to a local network and would reach the wrong destination.
     Shadowed,
 }
 
-/// Names the network that this process is in among those of all hosts, as `BOOT_ID_PATH:NETNS_PATH`; empty where there is no /proc.
+/// Globally unique ID of this process's network namespace, as `BOOT_ID:INODE`; empty if `/proc` is unavailable.
 pub fn own_network() -> &'static str {
     static OWN: OnceLock<String> = OnceLock::new();
     OWN.get_or_init(|| {
@@ -39,7 +39,7 @@ pub fn own_network() -> &'static str {
     })
 }
 
-/// Where addresses lead that are on bridges of a network, in their order.
+/// The reachability of each of these bridge addresses in network namespace `network`, in input order.
 pub fn bridge_reachability(network: &str, addresses: &[Ipv4Addr]) -> Vec<Reachability> {
     let own = own_network();
     if network.is_empty() || own.is_empty() || network == own || addresses.is_empty() {
@@ -51,13 +51,13 @@ pub fn bridge_reachability(network: &str, addresses: &[Ipv4Addr]) -> Vec<Reachab
             .map(|route| classify_route(route, network, own))
             .collect(),
         Err(error) => {
-            tracing::debug!(%error, "the ways to containers of other hosts are unknown");
+            tracing::debug!(%error, "cannot look up routes to containers on other hosts");
             vec![Reachability::Reachable; addresses.len()]
         }
     }
 }
 
-/// Whether an address is on a bridge of this host, where its own containers are, or that of the host itself.
+/// Whether an address belongs to this host or to one of its container bridges.
 pub fn is_host_local(address: Ipv4Addr) -> bool {
     routes_to(&[address])
         .is_ok_and(|routes| matches!(routes.as_slice(), [RouteKind::Bridge | RouteKind::Local]))
@@ -68,13 +68,13 @@ fn classify_route(route: RouteKind, network: &str, own: &str) -> Reachability {
     match route {
         RouteKind::Explicit => Reachability::Reachable,
         RouteKind::Default => Reachability::NoRoute,
-        // This process is in a container, and the other one beside it.
+        // This process runs in a container on the same bridge as the target.
         RouteKind::OnLink if kernel(network) == kernel(own) => Reachability::Reachable,
         RouteKind::Local | RouteKind::Bridge | RouteKind::OnLink => Reachability::Shadowed,
     }
 }
 
-/// Why an instance is not reached from here, and what helps.
+/// Explains why an instance is unreachable from this host, and how to fix it.
 pub fn unreachable_message(host: &str, address: &str) -> String {
     let host = if host.is_empty() { "its own host" } else { host };
     format!("only {host} reaches {address}: publish the port there, and give that engine --advertise-host")

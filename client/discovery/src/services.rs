@@ -1,4 +1,5 @@
-//! A copy of the services in the store that follows it: DNS answers from it, and so can whatever else has to know at once.
+//! A local cache of service registrations, kept in sync with the store. Used by DNS and other code that
+//! cannot wait for a store request.
 
 mod cache;
 mod claims;

@@ -1,4 +1,5 @@
-//! Questions by DNS that this process has dropped. Store and engine may both be in it, and each has a page of figures.
+//! Process-wide counters of dropped DNS queries. The store and the engine may share a process, and each has a
+//! metrics endpoint.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -6,17 +7,17 @@ use berth_wire::prometheus::Page;
 
 static DROPPED: [AtomicU64; 2] = [const { AtomicU64::new(0) }; 2];
 
-/// Why a question was dropped.
+/// Why a DNS query was dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum QueryDropReason {
-    /// The kernel had no room for it.
+    /// The socket's receive buffer was full.
     BufferFull,
-    /// Too many waited for other servers already.
+    /// Too many queries were already waiting for upstream servers.
     TooManyForwarded,
 }
 
 impl QueryDropReason {
-    /// So many more were dropped.
+    /// Adds to the drop counter for this reason.
     pub fn count(self, queries: u64) {
         if queries > 0 {
             DROPPED[self as usize].fetch_add(queries, Ordering::Relaxed);
@@ -24,11 +25,10 @@ impl QueryDropReason {
     }
 }
 
-/// Tells of all of them.
+/// Writes the drop counters to a metrics page.
 pub fn write_dropped_query_metrics(page: &mut Page) {
     let name = "berth_dns_dropped_questions_total";
-    let help =
-        "Questions by DNS that were dropped: the kernel had no room, or too many waited for other servers.";
+    let help = "DNS queries dropped because the receive buffer was full or too many were waiting for upstream servers.";
     page.head("counter", name, help);
     for (reason, count) in ["no_room", "too_many"].into_iter().zip(&DROPPED) {
         page.sample(name, &[("reason", reason)], count.load(Ordering::Relaxed));

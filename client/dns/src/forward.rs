@@ -1,4 +1,4 @@
-//! Asking other name servers on behalf of a client.
+//! Forwards DNS queries to upstream name servers.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -10,20 +10,20 @@ use tokio::time::timeout;
 use crate::framing::{read_message, write_message};
 use crate::message::{matches_query, max_response_size_raw, should_retry_over_tcp};
 
-/// How long one server is waited for; then the next is asked.
+/// Timeout per upstream server before trying the next.
 const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Servers that are asked, the first of the list; Docker's number.
+/// Maximum number of upstream servers tried, as in Docker.
 const MAX_SERVERS: usize = 3;
 
-/// The port of name servers.
+/// The standard DNS port.
 const DNS_PORT: u16 = 53;
 
-/// The longest datagram that is read.
+/// Maximum size of an upstream response.
 const MAX_RESPONSE_BYTES: usize = 65_535;
 
-/// Asks one server after the other; none when none of them answers in time. An answer that was cut is asked for again by a
-/// stream if the client takes more.
+/// Tries each server in order; `None` if none responds in time. A truncated response is retried over TCP if
+/// the client accepts larger messages.
 pub async fn forward_query(servers: &[IpAddr], question: &[u8], is_tcp: bool) -> Option<Vec<u8>> {
     let max_size = max_response_size_raw(question, is_tcp);
     for server in servers.iter().take(MAX_SERVERS) {
@@ -34,14 +34,14 @@ pub async fn forward_query(servers: &[IpAddr], question: &[u8], is_tcp: bool) ->
             }
             let response = query_udp(server, question).await?;
             if should_retry_over_tcp(&response, max_size) {
-                // The short one is better than none.
+                // Fall back to the truncated response if TCP fails.
                 return Ok(query_tcp(server, question).await.unwrap_or(response));
             }
             Ok(response)
         };
         match timeout(UPSTREAM_TIMEOUT, attempt).await {
             Ok(Ok(response)) => return Some(response),
-            Ok(Err(error)) => tracing::debug!(%server, %error, "a name server was not asked"),
+            Ok(Err(error)) => tracing::debug!(%server, %error, "cannot query name server"),
             Err(_) => tracing::debug!(%server, "a name server did not answer in time"),
         }
     }
@@ -49,7 +49,7 @@ pub async fn forward_query(servers: &[IpAddr], question: &[u8], is_tcp: bool) ->
 }
 
 async fn query_udp(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
-    // A socket of its own for each question: its port is part of what an answer has to hit.
+    // Use a new socket per query: a random source port makes responses harder to spoof.
     let any: SocketAddr = match server {
         SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
         SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),

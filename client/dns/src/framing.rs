@@ -1,14 +1,14 @@
-//! Messages of a stream: the length of each goes before it.
+//! Length-prefixed framing for DNS over TCP.
 
 use std::io;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// Reads a message. A longer one than `limit` is an error.
+/// Reads a message. Fails if it is longer than `limit`.
 ///
 /// # Errors
-/// When the connection fails or ends.
+/// If the connection fails or is closed.
 pub async fn read_message(stream: &mut TcpStream, limit: usize) -> io::Result<Vec<u8>> {
     let length = usize::from(stream.read_u16().await?);
     if length > limit {
@@ -22,7 +22,7 @@ pub async fn read_message(stream: &mut TcpStream, limit: usize) -> io::Result<Ve
 /// Writes a message.
 ///
 /// # Errors
-/// When the connection fails, or the message is too long for any.
+/// If the connection fails or the message exceeds 65,535 bytes.
 pub async fn write_message(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
     let length = u16::try_from(message.len()).map_err(|_| io::Error::from(io::ErrorKind::InvalidData))?;
     let mut bytes = length.to_be_bytes().to_vec();

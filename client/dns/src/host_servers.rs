@@ -1,4 +1,4 @@
-//! What the host's file of name servers says.
+//! Reads the host's name servers from `resolv.conf`.
 
 use std::fs;
 use std::net::IpAddr;
@@ -8,15 +8,15 @@ use std::time::{Duration, Instant};
 use crate::forward;
 use crate::message::truncate_forwarded;
 
-/// The host's file, and where systemd-resolved keeps the servers that it asks itself.
+/// The host's `resolv.conf`, and systemd-resolved's list of upstream servers.
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 const SYSTEMD_RESOLV_CONF: &str = "/run/systemd/resolve/resolv.conf";
 
-/// The address of systemd-resolved, which only the host reaches.
+/// Address of the systemd-resolved stub, reachable only from the host's network namespace.
 const STUB_RESOLVER_IP: &str = "127.0.0.53";
 
-/// The host's `resolv.conf`. A container with a network of its own cannot ask systemd-resolved: where that is the only
-/// server, it is the file with the real ones.
+/// The `resolv.conf` for a container. A container in its own network namespace cannot reach the
+/// systemd-resolved stub, so if that is the only server, the upstream list is used instead.
 #[must_use]
 pub fn resolv_conf(uses_host_network: bool) -> String {
     let text = fs::read_to_string(RESOLV_CONF).unwrap_or_default();
@@ -26,21 +26,21 @@ pub fn resolv_conf(uses_host_network: bool) -> String {
     fs::read_to_string(SYSTEMD_RESOLV_CONF).unwrap_or(text)
 }
 
-/// The same for a container whose only name server is this one.
+/// The `resolv.conf` for a container with `server` as its only name server.
 #[must_use]
 pub fn resolv_conf_with(server: IpAddr) -> String {
     format!("nameserver {server}\n{}", lines(&resolv_conf(false), false))
 }
 
-/// A container's file with the name servers of `after` in place of those of `before`; none if it has others. The rest of it
-/// stays.
+/// Replaces the `nameserver` lines of a container's `resolv.conf` with those of `after`, keeping other lines.
+/// Returns `None` unless they currently match `before`.
 #[must_use]
 pub fn replace_name_servers(text: &str, before: &str, after: &str) -> Option<String> {
     let is_match = lines(text, true) == lines(before, true);
     is_match.then(|| lines(after, true) + &lines(text, false))
 }
 
-/// The lines that name servers, or the others.
+/// The `nameserver` lines if `servers` is true, otherwise all other lines.
 fn lines(text: &str, servers: bool) -> String {
     let lines = text.lines().filter(|line| is_server(line) == servers);
     lines.map(|line| format!("{line}\n")).collect()
@@ -50,19 +50,19 @@ fn is_server(line: &str) -> bool {
     line.split_whitespace().next() == Some("nameserver")
 }
 
-/// How long the host's servers are taken for the same; then its file is read again.
+/// How long the server list is cached before `resolv.conf` is reread.
 const CACHE_TTL: Duration = Duration::from_secs(5);
 
-/// The host's name servers, as its file has them now.
+/// The name servers currently listed in the host's `resolv.conf`.
 #[derive(Debug)]
 pub struct HostServers {
-    /// Those that systemd-resolved asks in place of itself.
+    /// Use systemd-resolved's upstream servers instead of its stub.
     bypass_stub: bool,
     cached: Mutex<Option<(Instant, Arc<[IpAddr]>)>>,
 }
 
 impl HostServers {
-    /// Those that programs of the host ask.
+    /// Uses the same servers as other programs on the host.
     #[must_use]
     pub fn system() -> Self {
         Self {
@@ -71,7 +71,7 @@ impl HostServers {
         }
     }
 
-    /// The same for a server that systemd-resolved may ask itself: then it must not be asked in turn.
+    /// Bypasses the systemd-resolved stub, to avoid a loop when systemd-resolved forwards queries to this server.
     #[must_use]
     pub fn bypass_stub() -> Self {
         Self {
@@ -80,7 +80,7 @@ impl HostServers {
         }
     }
 
-    /// The list of now, or of some seconds ago.
+    /// The server list, cached for a few seconds.
     pub fn list(&self) -> Arc<[IpAddr]> {
         let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((read, servers)) = &*cached
@@ -97,8 +97,8 @@ impl HostServers {
         servers
     }
 
-    /// Asks those that are not in `without`, one after the other. The answer fits whoever has sent the question; none when
-    /// nobody answers in time.
+    /// Forwards a query to each server not in `excluded`, in order. The response is truncated to the client's
+    /// size limit; `None` if no server responds in time.
     pub async fn forward(&self, question: &[u8], is_tcp: bool, excluded: &[IpAddr]) -> Option<Vec<u8>> {
         let servers = self.list();
         let servers = servers.iter().filter(|server| !excluded.contains(server));
@@ -141,7 +141,7 @@ mod tests {
         );
         let change = |text: &str| replace_name_servers(text, engine, host);
         assert_eq!(change(engine).as_deref(), Some(host));
-        // The host was in another domain when the container began.
+        // The host had a different search domain when the container started.
         assert_eq!(
             change("nameserver 10.0.0.254\nsearch home\n").as_deref(),
             Some("nameserver 10.0.0.1\nsearch home\n")

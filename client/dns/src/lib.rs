@@ -1,5 +1,5 @@
-//! What the name servers of store and engine share: messages that fit, their framing in streams, the servers of the host, and ports
-//! that answer from the address that was asked.
+//! DNS code shared by the store and the engine: response truncation, TCP framing, upstream forwarding, and
+//! UDP sockets that reply from the queried address.
 #![forbid(unsafe_code)]
 
 mod dropped;

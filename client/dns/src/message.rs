@@ -1,4 +1,4 @@
-//! Messages that servers of every kind answer with.
+//! Functions for building and validating DNS responses.
 
 use std::net::IpAddr;
 
@@ -7,26 +7,26 @@ use hickory_resolver::proto::rr::{DNSClass, RecordType};
 
 use crate::truncate::{encode_within_limit, is_truncated};
 
-/// The longest datagram to a client that does not say that it takes more, in bytes.
+/// Maximum UDP response size for clients without EDNS, in bytes.
 const DEFAULT_UDP_BYTES: usize = 512;
 
-/// The longest datagram at all: a longer answer comes by a stream.
+/// Maximum UDP response size with EDNS. Larger responses need TCP.
 const MAX_UDP_BYTES: usize = 4096;
 
-/// The longest message of a stream.
+/// Maximum DNS message size over TCP.
 const MAX_MESSAGE_BYTES: usize = 65_535;
 
-/// The answer to a question, without records yet.
+/// Creates an empty response to a query.
 #[must_use]
 pub fn response(question: &Message, code: ResponseCode) -> Message {
     let mut message = Message::response(question.metadata.id, question.metadata.op_code);
     message.metadata.recursion_desired = question.metadata.recursion_desired;
-    // Other names are asked of other servers.
+    // Names outside our zones are forwarded upstream.
     message.metadata.recursion_available = true;
     message.metadata.response_code = code;
     message.add_queries(question.queries.iter().cloned());
     if question.edns.is_some() {
-        // A client that says how much it takes hears the same of us.
+        // If the query uses EDNS, advertise our own UDP payload size.
         let mut edns = Edns::new();
         edns.set_max_payload(u16::try_from(MAX_UDP_BYTES).unwrap_or(u16::MAX));
         message.edns = Some(edns);
@@ -34,13 +34,13 @@ pub fn response(question: &Message, code: ResponseCode) -> Message {
     message
 }
 
-/// An answer without records, which only says why there are none. None for what is no question.
+/// Encodes a response with an error code and no records. Returns `None` if the query cannot be parsed.
 #[must_use]
 pub fn error_response(question: &[u8], code: ResponseCode) -> Option<Vec<u8>> {
     response(&Message::from_vec(question).ok()?, code).to_vec().ok()
 }
 
-/// How long an answer may be, in bytes; `stream` when it does not come by a datagram.
+/// Maximum response size in bytes for this query and transport.
 #[must_use]
 pub fn max_response_size(question: &Message, is_tcp: bool) -> usize {
     match &question.edns {
@@ -50,12 +50,12 @@ pub fn max_response_size(question: &Message, is_tcp: bool) -> usize {
     }
 }
 
-/// The same for a question that is not read yet.
+/// Like `max_response_size`, for an unparsed query.
 pub(crate) fn max_response_size_raw(question: &[u8], is_tcp: bool) -> usize {
     Message::from_vec(question).map_or(DEFAULT_UDP_BYTES, |question| max_response_size(&question, is_tcp))
 }
 
-/// The address whose name is asked for.
+/// The IP address in a reverse lookup query.
 #[must_use]
 pub fn address_of(query: &Query) -> Option<IpAddr> {
     let network = query.name.parse_arpa_name().ok();
@@ -63,7 +63,7 @@ pub fn address_of(query: &Query) -> Option<IpAddr> {
     network.map(|network| network.addr())
 }
 
-/// The answer to a question for the name of an address that fits, and that nobody here has: no other server knows more.
+/// Returns NXDOMAIN for a PTR query of an address matching `is_local`, since upstream servers cannot know it.
 #[must_use]
 pub fn local_ptr_nxdomain(question: &[u8], is_local: impl Fn(IpAddr) -> bool) -> Option<Vec<u8>> {
     let message = Message::from_vec(question).ok()?;
@@ -75,7 +75,7 @@ pub fn local_ptr_nxdomain(question: &[u8], is_local: impl Fn(IpAddr) -> bool) ->
     error_response(question, ResponseCode::NXDomain)
 }
 
-/// Whether an answer from elsewhere belongs to a question.
+/// Whether an upstream response matches the query's ID and question.
 pub(crate) fn matches_query(question: &[u8], reply: &[u8]) -> bool {
     let (Ok(question), Ok(reply)) = (Message::from_vec(question), Message::from_vec(reply)) else {
         return false;
@@ -85,7 +85,7 @@ pub(crate) fn matches_query(question: &[u8], reply: &[u8]) -> bool {
         && reply.queries == question.queries
 }
 
-/// An answer from another server, cut where the client has no room for all of it.
+/// Truncates an upstream response if it exceeds the client's size limit.
 #[must_use]
 pub fn truncate_forwarded(reply: Vec<u8>, question: &[u8], is_tcp: bool) -> Option<Vec<u8>> {
     let max_size = max_response_size_raw(question, is_tcp);
@@ -95,7 +95,7 @@ pub fn truncate_forwarded(reply: Vec<u8>, question: &[u8], is_tcp: bool) -> Opti
     encode_within_limit(Message::from_vec(&reply).ok()?, max_size, false)
 }
 
-/// Whether more of an answer than a datagram has is worth asking for: there is more, and room for it.
+/// Whether to retry over TCP: the response is truncated and the client accepts more than 512 bytes.
 pub(crate) fn should_retry_over_tcp(reply: &[u8], max_size: usize) -> bool {
     max_size > DEFAULT_UDP_BYTES && is_truncated(reply)
 }

@@ -1,19 +1,19 @@
-//! Names that somebody outside of the engine answers for its containers.
+//! Hook that lets code outside the engine resolve service names for its containers.
 
 use std::fmt::{self, Debug};
 use std::net::SocketAddr;
 use std::pin::Pin;
 
-/// What an address comes to for the container that asks; none when it leads nowhere from there.
+/// Translates an address to the one the querying container should use; `None` if unreachable from it.
 pub type AddressTranslator<'a> = dyn Fn(SocketAddr) -> Option<SocketAddr> + 'a;
 
-/// What becomes of a container's question.
+/// The result of resolving a container's DNS query.
 pub enum ServiceAnswer {
-    /// The whole answer, a message of DNS.
+    /// A complete encoded DNS response.
     Message(Vec<u8>),
-    /// The name is nobody's here.
+    /// The name is not a service name.
     Unknown,
-    /// Something has to be found out first: when this has ended, the same question has an answer.
+    /// A lookup is needed first: await this future, then repeat the query.
     Later(Pin<Box<dyn Future<Output = ()> + Send>>),
 }
 
@@ -27,8 +27,8 @@ impl Debug for ServiceAnswer {
     }
 }
 
-/// Answers what containers ask by DNS and the engine itself does not know, before the host's name servers are asked.
+/// Resolves container DNS queries that the engine cannot, before they are forwarded to the host's name servers.
 pub trait ServiceNames: Debug + Send + Sync {
-    /// Answers a message of DNS. It must not wait for anything. `stream` when the answer may be of any length.
+    /// Resolves an encoded DNS query. Must not block. `is_tcp` lifts the UDP size limit.
     fn resolve(&self, question: &[u8], is_tcp: bool, reach: &AddressTranslator<'_>) -> ServiceAnswer;
 }

@@ -1,21 +1,21 @@
-//! Answers of DNS in as many bytes as whoever asks takes.
+//! Truncates DNS responses to the client's size limit.
 
 use std::ops::Range;
 
 use hickory_resolver::proto::op::Message;
 use hickory_resolver::proto::serialize::binary::{BinEncodable, BinEncoder};
 
-/// The longest message at all, in bytes: its length has two of them in a stream.
+/// Maximum DNS message size in bytes, set by the two-byte TCP length prefix.
 const MAX_MESSAGE_BYTES: usize = 65_535;
 
-/// Where a message says how many answers it has.
+/// Byte range of ANCOUNT in the DNS header.
 const ANCOUNT_RANGE: Range<usize> = 6..8;
 
-/// The message in at most `room` bytes; none when not even its question fits.
+/// Encodes the message in at most `max_size` bytes; `None` if not even the question section fits.
 ///
-/// Records that nobody asked for go first. Of the answers as many stay as fit: some clients take nothing else, as haproxy and
-/// musl before 1.2.4. The message says then that it was cut, so that others ask again by a stream; in a `stream` there is
-/// nothing else to ask for, and it does not.
+/// Additional and authority records are dropped first. As many answers as fit are kept, because some clients
+/// (haproxy, musl before 1.2.4) never retry over TCP. Over UDP the TC bit is then set so that other clients
+/// retry; over TCP it is not, since a retry would not help.
 #[must_use]
 pub fn encode_within_limit(mut message: Message, max_size: usize, is_tcp: bool) -> Option<Vec<u8>> {
     let max_size = max_size.min(MAX_MESSAGE_BYTES);
@@ -27,7 +27,7 @@ pub fn encode_within_limit(mut message: Message, max_size: usize, is_tcp: bool) 
         return Some(bytes);
     }
     message.authorities.clear();
-    // What is said of EDNS stands behind the answers, and is kept.
+    // Reserve space for the EDNS OPT record, which follows the answers.
     let edns = message.edns.take();
     let mut header_only = message.truncate();
     let base_len = header_only.to_vec().ok()?.len();
@@ -48,17 +48,17 @@ pub fn encode_within_limit(mut message: Message, max_size: usize, is_tcp: bool) 
     message.to_vec().ok().filter(|bytes| bytes.len() <= max_size)
 }
 
-/// The bytes of a message that has room for all of it.
+/// Encodes the message only if it fits completely.
 fn encode_if_fits(message: &Message, max_size: usize) -> Option<Vec<u8>> {
     let bytes = message.to_vec().ok()?;
-    // One that is too long for any message is cut while it is written.
+    // The encoder itself truncates a message that exceeds the DNS maximum.
     let is_truncated = !message.metadata.truncation && is_truncated(&bytes);
     (bytes.len() <= max_size && !is_truncated).then_some(bytes)
 }
 
-/// Whether a message says that there is more.
+/// Whether the TC (truncated) bit is set.
 pub(crate) fn is_truncated(message: &[u8]) -> bool {
-    /// The bit of the third byte.
+    /// The TC bit in the third header byte.
     const TC_FLAG: u8 = 2;
     message.get(2).is_some_and(|flags| flags & TC_FLAG != 0)
 }
@@ -87,7 +87,7 @@ mod tests {
     #[test]
     fn keeps_as_many_answers_as_fit() {
         for (count, edns, max_size, is_tcp, wanted) in [
-            // 12 bytes, 15 for the question, 16 for each record, 11 for EDNS.
+            // 12 bytes for the header, 15 for the question, 16 per record, 11 for EDNS.
             (20, false, 512, false, (false, 20, 1)),
             (30, false, 512, false, (false, 30, 0)),
             (31, false, 512, false, (true, 30, 0)),
@@ -108,7 +108,7 @@ mod tests {
             assert_eq!(found, wanted, "{count} in {max_size}");
         }
         assert_eq!(encode_within_limit(message(3, false), 20, false), None);
-        // In a stream more than a message can hold.
+        // Over TCP, with more records than fit in one message.
         let bytes = encode_within_limit(message(6000, true), usize::MAX, true).expect("an answer");
         let found = Message::from_vec(&bytes).expect("a message");
         assert!(!found.metadata.truncation && (2000..6000).contains(&found.answers.len()));

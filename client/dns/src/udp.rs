@@ -1,5 +1,5 @@
-//! Ports for datagrams that answer from the address that was asked. The kernel would choose the one on the way to the asker,
-//! which on a host with several may be another, and whoever asked takes no answer from a stranger.
+//! UDP sockets that reply from the address a query was sent to. On a multihomed host the kernel may otherwise
+//! pick another source address, and the client would discard the response.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
@@ -14,32 +14,34 @@ use nix::sys::socket::{
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
-/// Room for what the kernel says of one datagram: where it was sent to, in the larger of its two forms, and how many were dropped.
+/// Control message buffer for receiving: packet info (sized for IPv6, the larger form) and the drop counter.
 #[must_use]
 pub fn recv_cmsg_buffer() -> Vec<u8> {
     nix::cmsg_space!(libc::in6_pktinfo, u32)
 }
 
-/// Room for the one word that an answer says to the kernel. It may have no more: the kernel refuses what is left over and empty.
+/// Control message buffer for sending, sized for exactly one packet info message. The kernel rejects unused
+/// trailing space.
 #[must_use]
 pub fn send_cmsg_buffer() -> Vec<u8> {
     nix::cmsg_space!(libc::in6_pktinfo)
 }
 
-/// The address of this host that a datagram was sent to, and that the answer is to come from.
+/// The local address a datagram was sent to, used as the source address of the response.
 #[derive(Debug, Clone, Copy)]
 pub enum PacketInfo {
-    /// Of a socket for IPv4.
+    /// For an IPv4 socket.
     V4(libc::in_pktinfo),
-    /// Of a socket for IPv6, with IPv4 inside of it too.
+    /// For an IPv6 socket, including IPv4-mapped addresses.
     V6(libc::in6_pktinfo),
 }
 
 impl PacketInfo {
-    /// Has the kernel tell it from now on, if the socket stands at all addresses; else there is one only. Says whether it does.
+    /// Enables `IP_PKTINFO` or `IPV6_RECVPKTINFO` if the socket is bound to the wildcard address. Returns
+    /// whether it was enabled.
     ///
     /// # Errors
-    /// When the kernel does not.
+    /// If `setsockopt` fails.
     pub fn enable(socket: &impl AsFd, local_addr: SocketAddr) -> io::Result<bool> {
         let is_needed = local_addr.ip().is_unspecified();
         if is_needed && local_addr.is_ipv4() {
@@ -50,7 +52,7 @@ impl PacketInfo {
         Ok(is_needed)
     }
 
-    /// What the kernel said with a datagram; none for what was sent to many.
+    /// The destination address from a datagram's control messages; `None` for multicast.
     #[must_use]
     pub fn destination_of(message: &RecvMsg<'_, '_, SockaddrStorage>) -> Option<IpAddr> {
         message.cmsgs().ok()?.find_map(|cmsg| {
@@ -64,10 +66,10 @@ impl PacketInfo {
         })
     }
 
-    /// The wish to send from `address`.
+    /// Creates packet info for sending from `address`.
     #[must_use]
     pub fn new(address: IpAddr) -> Self {
-        // The interface is left to the kernel: the way back may be another one.
+        // Let the kernel choose the interface, since routing may be asymmetric.
         match address {
             IpAddr::V4(address) => Self::V4(libc::in_pktinfo {
                 ipi_ifindex: 0,
@@ -85,7 +87,7 @@ impl PacketInfo {
         }
     }
 
-    /// The same for the kernel.
+    /// The control message to pass to `sendmsg`.
     #[must_use]
     pub fn message(&self) -> ControlMessage<'_> {
         match self {
@@ -95,10 +97,10 @@ impl PacketInfo {
     }
 }
 
-/// Sends a datagram, from an address if one is given.
+/// Sends a datagram, optionally from a specific source address.
 ///
 /// # Errors
-/// When the kernel does not take it.
+/// If `sendmsg` fails.
 pub fn send_from(
     socket: &impl AsRawFd,
     bytes: &[u8],
@@ -112,37 +114,38 @@ pub fn send_from(
     Ok(())
 }
 
-/// Who sent a datagram, and to which address.
+/// A datagram's sender and the local address it was sent to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct UdpPeer {
     address: SocketAddr,
     local_ip: Option<IpAddr>,
 }
 
-/// Room for datagrams that come together, in bytes; the kernel doubles it, counts 768 bytes for a short one, and drops what finds no
-/// room. So some 20,000 wait at most: a fifth of a second where 100,000 come in one. Whoever waits longer has asked anew by then, and
-/// an answer would only keep others back. It takes memory only while they wait.
+/// Socket receive buffer size in bytes. The kernel doubles it, charges 768 bytes per small datagram and drops
+/// the overflow, so about 20,000 can queue: 0.2 s at 100,000 per second. With a longer queue, clients would
+/// already have retried and late responses would only delay others. Memory is used only while datagrams are
+/// queued.
 const RECV_BUFFER_BYTES: usize = 8 << 20;
 
-/// Has a socket keep what comes together, and tell what it had no room for.
+/// Enlarges the receive buffer to absorb bursts and enables drop counting (`SO_RXQ_OVFL`).
 ///
 /// # Errors
-/// When the kernel does not do it.
+/// If `setsockopt` fails.
 pub fn enlarge_recv_buffer(socket: &impl AsFd) -> io::Result<()> {
     setsockopt(socket, sockopt::RxqOvfl, &1)?;
-    // Only root gets more than the host gives everybody (`net.core.rmem_max`).
+    // Only root can exceed `net.core.rmem_max`.
     if setsockopt(socket, sockopt::RcvBufForce, &RECV_BUFFER_BYTES).is_err() {
         setsockopt(socket, sockopt::RcvBuf, &RECV_BUFFER_BYTES)?;
     }
     Ok(())
 }
 
-/// How many datagrams a socket had no room for, as far as that was counted.
+/// Last seen value of the kernel's count of datagrams dropped because the receive buffer was full.
 #[derive(Debug, Default)]
 pub struct DropCounter(AtomicU32);
 
 impl DropCounter {
-    /// Those since the last time. The kernel tells of them with the next datagram that it had room for.
+    /// Datagrams dropped since the last call. The kernel reports drops with the next datagram it queues.
     pub fn since(&self, message: &RecvMsg<'_, '_, SockaddrStorage>) -> u64 {
         let reported = message.cmsgs().ok().into_iter().flatten().find_map(|cmsg| {
             if let ControlMessageOwned::RxqOvfl(total) = cmsg {
@@ -154,7 +157,7 @@ impl DropCounter {
         reported.map_or(0, |total| self.count(total))
     }
 
-    /// The kernel's number begins anew after the largest. Of several threads one may come late with an old number.
+    /// The kernel's counter wraps around, and a slow thread may pass an outdated value.
     fn count(&self, total: u32) -> u64 {
         let is_newer = |before: u32| (1..=u32::MAX / 2).contains(&total.wrapping_sub(before));
         let before = self
@@ -166,7 +169,7 @@ impl DropCounter {
     }
 }
 
-/// A port whose askers are answered from the address that they asked.
+/// A UDP socket that replies from the address each query was sent to.
 #[derive(Debug)]
 pub struct UdpResponder {
     socket: UdpSocket,
@@ -174,10 +177,10 @@ pub struct UdpResponder {
 }
 
 impl UdpResponder {
-    /// To be made before the first datagram is taken.
+    /// Must be called before the first datagram is received.
     ///
     /// # Errors
-    /// When the kernel does not tell where datagrams were sent to.
+    /// If the socket options cannot be set.
     pub fn new(socket: UdpSocket) -> io::Result<Self> {
         PacketInfo::enable(&socket, socket.local_addr()?)?;
         enlarge_recv_buffer(&socket)?;
@@ -187,10 +190,10 @@ impl UdpResponder {
         })
     }
 
-    /// Waits for a datagram, and tells how many had no room before it. It may be dropped and called again.
+    /// Receives a datagram, and also returns how many were dropped before it. Cancel-safe.
     ///
     /// # Errors
-    /// When the kernel says so.
+    /// If `recvmsg` fails.
     pub async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, UdpPeer, u64)> {
         let socket = self.socket.as_raw_fd();
         let recv = || {
@@ -212,17 +215,17 @@ impl UdpResponder {
         self.socket.async_io(Interest::READABLE, recv).await
     }
 
-    /// Answers.
+    /// Sends a response to the peer.
     ///
     /// # Errors
-    /// When the kernel does not take the answer.
+    /// If `sendmsg` fails.
     pub async fn respond(&self, bytes: &[u8], peer: &UdpPeer) -> io::Result<()> {
         let send = || send_from(&self.socket, bytes, peer.local_ip, peer.address);
         self.socket.async_io(Interest::WRITABLE, send).await
     }
 }
 
-/// An address as the kernel tells it; none for other families.
+/// Converts a `sockaddr`; `None` for non-IP address families.
 #[must_use]
 pub fn socket_address(address: &SockaddrStorage) -> Option<SocketAddr> {
     let v4 = address
@@ -239,7 +242,7 @@ mod tests {
 
     use super::*;
 
-    /// Asks at an address that the kernel would not answer from by itself, and takes only what comes from there.
+    /// Queries an address that is not the kernel's default source address, and asserts that the response comes from it.
     async fn assert_response_source(port: &str, at: &str, from: &str) {
         let port = UdpSocket::bind(port).await.expect("a port");
         let number = port.local_addr().expect("an address").port();
@@ -269,8 +272,8 @@ mod tests {
         let socket = UdpSocket::bind("127.0.0.1:0").await.expect("a port");
         let at = socket.local_addr().expect("an address");
         let port = UdpResponder::new(socket).expect("a port");
-        // Room for a few.
-        setsockopt(&port.socket, sockopt::RcvBuf, &4096).expect("less room");
+        // Shrink the buffer to a few datagrams.
+        setsockopt(&port.socket, sockopt::RcvBuf, &4096).expect("a smaller buffer");
         let client = std::net::UdpSocket::bind("127.0.0.1:0").expect("a client");
         let send = |count: usize| {
             for _ in 0..count {
@@ -284,7 +287,7 @@ mod tests {
             datagram.expect("a question");
             received += 1;
         }
-        // The next one tells of those before it.
+        // The drop count arrives with the next datagram.
         send(1);
         let (_, _, dropped) = port.receive(&mut buffer).await.expect("a question");
         assert!(received > 0 && dropped > 0, "{received} {dropped}");

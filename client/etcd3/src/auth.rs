@@ -1,29 +1,29 @@
-//! The service `Auth`.
+//! Messages of the etcd v3 `Auth` service.
 
 use crate::ResponseHeader;
 
 enumerations! {
-    /// What a permission allows.
+    /// The type of access that a permission grants.
     PermissionType { Read "READ", Write "WRITE", ReadWrite "READWRITE" }
 }
 
 messages! {
-    /// A right to a key, or to those from `key` up to `range_end`.
+    /// A permission on a key, or on the range from `key` to `range_end`.
     Permission { 1 perm_type as "permType": (named PermissionType), 2 key: bytes, 3 range_end: bytes, }
 
-    /// Whether credentials count.
+    /// Whether authentication is enabled.
     AuthStatusResponse { 1 header: (one ResponseHeader), 2 enabled: bool, 3 auth_revision as "authRevision": uint64, }
 
-    /// A user and a password: to log in, or to change the password.
+    /// A user name and password, for authenticating or changing the password.
     Credentials { 1 name: string, 2 password: string, }
 
-    /// What a user shows with later requests.
+    /// The auth token to send with later requests.
     AuthenticateResponse { 1 header: (one ResponseHeader), 2 token: string, }
 
-    /// A user without a password is known by a certificate alone.
+    /// With `no_password`, the user can authenticate only by client certificate.
     UserAddOptions { 1 no_password: bool, }
 
-    /// Makes a user.
+    /// Creates a user.
     AuthUserAddRequest { 1 name: string, 2 password: string, 3 options: (one UserAddOptions), }
 
     /// Names a user to get or delete, or a role to add.
@@ -32,19 +32,19 @@ messages! {
     /// Names a role to get or delete.
     RoleName { 1 role: string, }
 
-    /// Gives a user a role.
+    /// Grants a role to a user.
     AuthUserGrantRoleRequest { 1 user: string, 2 role: string, }
 
-    /// Takes a role from a user.
+    /// Revokes a role from a user.
     AuthUserRevokeRoleRequest { 1 name: string, 2 role: string, }
 
-    /// Gives a role a permission.
+    /// Grants a permission to a role.
     AuthRoleGrantPermissionRequest { 1 name: string, 2 perm: (one Permission), }
 
-    /// Takes a permission from a role.
+    /// Revokes a permission from a role.
     AuthRoleRevokePermissionRequest { 1 role: string, 2 key: bytes, 3 range_end: bytes, }
 
-    /// All roles, or those of a user.
+    /// All roles, or the roles of one user.
     RolesResponse { 1 header: (one ResponseHeader), 2 roles: (many string), }
 
     /// All users.

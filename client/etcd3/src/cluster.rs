@@ -1,4 +1,4 @@
-//! The service `Cluster`.
+//! Messages of the etcd v3 `Cluster` service.
 
 use crate::ResponseHeader;
 
@@ -12,18 +12,18 @@ messages! {
     /// Adds a member.
     MemberAddRequest { 1 peer_urls as "peerURLs": (many string), 2 is_learner as "isLearner": bool, }
 
-    /// The new member, and all.
+    /// The added member and the full member list.
     MemberAddResponse { 1 header: (one ResponseHeader), 2 member: (one Member), 3 members: (many Member), }
 
-    /// Names a member: to remove it, or to promote it.
+    /// Identifies a member to remove or promote.
     MemberId { 1 id as "ID": uint64, }
 
-    /// Gives a member other URLs.
+    /// Updates a member's peer URLs.
     MemberUpdateRequest { 1 id as "ID": uint64, 2 peer_urls as "peerURLs": (many string), }
 
-    /// Asks for the members.
+    /// Lists the members.
     MemberListRequest { 1 linearizable: bool, }
 
-    /// All members: the answer to a list, a removal, an update and a promotion.
+    /// The member list, returned by list, remove, update and promote requests.
     MembersResponse { 1 header: (one ResponseHeader), 2 members: (many Member), }
 }

@@ -1,13 +1,13 @@
-//! Macros that make a message's struct, its protocol buffer and its JSON from one list of fields.
+//! Macros that generate a message's struct, protobuf encoding and JSON encoding from one field list.
 
-/// Messages, each a list of `NUMBER name: kind,`. `as "Name"` behind a name is what JSON calls the field.
+/// Defines messages, each a list of `NUMBER name: kind,`. `as "Name"` after a name sets the JSON field name.
 macro_rules! messages {
     ($($(#[$doc:meta])* $name:ident { $($fields:tt)* })*) => {
         $(fields! { [$(#[$doc])* $name] [] $($fields)* })*
     };
 }
 
-/// Takes one field after the other, and makes the message when none is left.
+/// Consumes one field at a time, then generates the message.
 macro_rules! fields {
     ([$(#[$doc:meta])* $name:ident]
      [$({ $tag:tt $field:ident $json:tt [$($prost:tt)*] [$type:ty] [$names:expr] })*]) => {
@@ -52,7 +52,7 @@ macro_rules! json_name {
     };
 }
 
-/// What a kind of field is to prost and to Rust, and the names of its values if it has any.
+/// Maps a field kind to its prost attribute, Rust type and enum value names, if any.
 macro_rules! kind {
     (bool $($rest:tt)*) => { kind! { @ [bool] [bool] [&[]] $($rest)* } };
     (int64 $($rest:tt)*) => { kind! { @ [int64] [i64] [&[]] $($rest)* } };
@@ -86,7 +86,7 @@ macro_rules! kind {
     };
 }
 
-/// Enumerations, whose values count from 0. Messages hold them as numbers, since a client may send any.
+/// Defines enums numbered from 0. Messages store them as integers, since clients may send unknown values.
 macro_rules! enumerations {
     ($($(#[$doc:meta])* $name:ident { $($value:ident $text:literal),* })*) => {
         $(

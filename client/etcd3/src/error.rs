@@ -1,8 +1,8 @@
-//! The failures of etcd's v3 API. Their texts are interface: clients tell errors apart by them.
+//! Errors of the etcd v3 API. The messages are part of the API, because clients match on them.
 
 use std::fmt;
 
-// gRPC's codes.
+// gRPC status codes.
 const UNKNOWN: i32 = 2;
 const INVALID_ARGUMENT: i32 = 3;
 const NOT_FOUND: i32 = 5;
@@ -22,17 +22,17 @@ macro_rules! errors {
         }
 
         impl Error {
-            /// All there are.
+            /// All error variants.
             pub const ALL: &[Error] = &[$(Error::$name),*];
 
-            /// gRPC's code for it.
+            /// The error's gRPC status code.
             pub fn code(self) -> i32 {
                 match self {
                     $(Error::$name => $code,)*
                 }
             }
 
-            /// What the client is told.
+            /// The error message sent to the client.
             pub fn text(self) -> &'static str {
                 match self {
                     $(Error::$name => $text,)*
@@ -100,7 +100,7 @@ errors! {
     MissingLeaderKey UNKNOWN "\"leader\" field must be provided"
     SessionExpired UNKNOWN "mutex: session is expired"
 
-    // Berth's own.
+    // Berth-specific errors.
     NameTooLong INVALID_ARGUMENT "the name of a user or a role has at most 256 bytes"
     PasswordTooLong INVALID_ARGUMENT "a password has at most 72 bytes"
     TooMuchWork INVALID_ARGUMENT "the ranges of this transaction cover too many keys: split it"

@@ -1,5 +1,5 @@
-//! Messages as JSON, the way etcd's gateway has them: numbers of 64 bits are strings, bytes are base64, enumerations are names, and
-//! zero values are left out.
+//! JSON encoding compatible with etcd's gRPC gateway: 64-bit integers are strings, bytes are base64, enums
+//! are names, and zero values are omitted.
 
 use base64::Engine as _;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
@@ -14,22 +14,22 @@ const LENIENT: GeneralPurposeConfig = GeneralPurposeConfig::new()
 const STANDARD: GeneralPurpose = GeneralPurpose::new(&base64::alphabet::STANDARD, LENIENT);
 const URL_SAFE: GeneralPurpose = GeneralPurpose::new(&base64::alphabet::URL_SAFE, LENIENT);
 
-/// A message, or a field of one. `names` are those of an enumeration's values, and empty for all else.
+/// JSON conversion for a message or field. `names` lists an enum's value names and is empty for other types.
 pub trait Json: Default {
-    /// Reads it, or says what is wrong.
+    /// Parses a JSON value, or returns an error message.
     fn read(value: &Value, names: &[&str]) -> Result<Self, String>;
-    /// Appends it.
+    /// Appends the JSON encoding to `out`.
     fn write(&self, out: &mut String, names: &[&str]);
-    /// Whether a message does without this field.
+    /// Whether the field has its zero value and is omitted from the output.
     fn is_left_out(&self) -> bool;
 }
 
-/// The message in a document; unknown fields are ignored.
+/// Parses a message from JSON, ignoring unknown fields.
 pub fn from_value<M: Json>(value: &Value) -> Result<M, String> {
     M::read(value, &[])
 }
 
-/// The document of a message.
+/// Encodes a message as JSON.
 pub fn to_string(message: &impl Json) -> String {
     let mut out = String::new();
     message.write(&mut out, &[]);
@@ -40,7 +40,7 @@ pub(crate) fn object(value: &Value) -> Result<&Map<String, Value>, String> {
     value.as_object().ok_or_else(|| "expected an object".to_owned())
 }
 
-/// A field by its name, or by that name in camel case.
+/// Reads a field by its `snake_case` or `camelCase` name.
 pub(crate) fn field<T: Json>(object: &Map<String, Value>, name: &str, names: &[&str]) -> Result<T, String> {
     let camel = || {
         let mut parts = name.split('_');
@@ -90,7 +90,7 @@ macro_rules! numbers {
 
 numbers! { i64, "\"{}\""; u64, "\"{}\""; u32, "{}"; }
 
-/// The value of an enumeration.
+/// An `i32` is always an enum value.
 impl Json for i32 {
     fn read(value: &Value, names: &[&str]) -> Result<Self, String> {
         let by_name = || names.iter().position(|name| Some(*name) == value.as_str());
@@ -142,7 +142,7 @@ impl Json for String {
 impl Json for Bytes {
     fn read(value: &Value, _: &[&str]) -> Result<Self, String> {
         let text = value.as_str().ok_or("expected a string in base64")?;
-        // `base64` on a command line breaks its output into lines.
+        // The `base64` command wraps its output lines.
         let text = text.replace(['\r', '\n'], "");
         let bytes = STANDARD.decode(&text).or_else(|_| URL_SAFE.decode(&text));
         Ok(bytes.map_err(|_| "illegal base64 data")?.into())

@@ -1,15 +1,15 @@
-//! The service `KV`.
+//! Messages of the etcd v3 `KV` service.
 
 use crate::ResponseHeader;
 
 enumerations! {
-    /// In which direction a range is sorted.
+    /// The sort direction of a range request.
     SortOrder { None "NONE", Ascend "ASCEND", Descend "DESCEND" }
-    /// By what a range is sorted.
+    /// The field by which a range is sorted.
     SortTarget { Key "KEY", Version "VERSION", Create "CREATE", Mod "MOD", Value "VALUE" }
-    /// How a key has to relate to what a compare names.
+    /// The comparison operator of a transaction condition.
     CompareResult { Equal "EQUAL", Greater "GREATER", Less "LESS", NotEqual "NOT_EQUAL" }
-    /// What of a key is compared.
+    /// The key attribute that a transaction condition compares.
     CompareTarget { Version "VERSION", Create "CREATE", Mod "MOD", Value "VALUE", Lease "LEASE" }
 }
 
@@ -19,7 +19,7 @@ messages! {
         1 key: bytes, 2 create_revision: int64, 3 mod_revision: int64, 4 version: int64, 5 value: bytes, 6 lease: int64,
     }
 
-    /// Reads a key, or those from `key` up to `range_end`.
+    /// Reads a key, or the range from `key` to `range_end`.
     RangeRequest {
         1 key: bytes, 2 range_end: bytes, 3 limit: int64, 4 revision: int64,
         5 sort_order: (named SortOrder), 6 sort_target: (named SortTarget),
@@ -35,13 +35,13 @@ messages! {
         1 key: bytes, 2 value: bytes, 3 lease: int64, 4 prev_kv: bool, 5 ignore_value: bool, 6 ignore_lease: bool,
     }
 
-    /// The key was written.
+    /// The response to a put.
     PutResponse { 1 header: (one ResponseHeader), 2 prev_kv: (one KeyValue), }
 
-    /// Deletes a key, or those from `key` up to `range_end`.
+    /// Deletes a key, or the range from `key` to `range_end`.
     DeleteRangeRequest { 1 key: bytes, 2 range_end: bytes, 3 prev_kv: bool, }
 
-    /// The keys were deleted.
+    /// The response to a range delete.
     DeleteRangeResponse { 1 header: (one ResponseHeader), 2 deleted: int64, 3 prev_kvs: (many KeyValue), }
 
     /// An operation of a transaction; see [`RequestOp::operation`].
@@ -50,7 +50,7 @@ messages! {
         3 request_delete_range: (boxed DeleteRangeRequest), 4 request_txn: (boxed TxnRequest),
     }
 
-    /// The answer to an operation of a transaction.
+    /// The response to one operation of a transaction.
     ResponseOp {
         1 response_range: (boxed RangeResponse), 2 response_put: (boxed PutResponse),
         3 response_delete_range: (boxed DeleteRangeResponse), 4 response_txn: (boxed TxnResponse),
@@ -66,28 +66,28 @@ messages! {
     /// Runs `success` if all conditions hold, else `failure`.
     TxnRequest { 1 compare: (many Compare), 2 success: (many RequestOp), 3 failure: (many RequestOp), }
 
-    /// Which list of a transaction ran, and its answers.
+    /// Which branch of a transaction ran, and its responses.
     TxnResponse { 1 header: (one ResponseHeader), 2 succeeded: bool, 3 responses: (many ResponseOp), }
 
-    /// Forgets the history before a revision.
+    /// Discards the history before a revision.
     CompactionRequest { 1 revision: int64, 2 physical: bool, }
 }
 
-/// What an operation of a transaction does.
+/// A borrowed view of one transaction operation.
 #[derive(Clone, Copy, Debug)]
 pub enum Operation<'a> {
-    /// Reads.
+    /// Reads a key range.
     Range(&'a RangeRequest),
-    /// Writes.
+    /// Writes a key.
     Put(&'a PutRequest),
-    /// Deletes.
+    /// Deletes a key range.
     Delete(&'a DeleteRangeRequest),
-    /// Decides again.
+    /// A nested transaction.
     Txn(&'a TxnRequest),
 }
 
 impl RequestOp {
-    /// What it does; of several alternatives the first counts.
+    /// The operation. If several `oneof` fields are set, the first wins.
     pub fn operation(&self) -> Option<Operation<'_>> {
         let range = self.request_range.as_deref().map(Operation::Range);
         range
@@ -110,7 +110,7 @@ macro_rules! operations {
 operations! { RangeRequest request_range PutRequest request_put DeleteRangeRequest request_delete_range TxnRequest request_txn }
 
 impl TxnRequest {
-    /// One operation without a condition.
+    /// An unconditional transaction with a single operation.
     pub fn only(operation: impl Into<RequestOp>) -> TxnRequest {
         TxnRequest {
             success: vec![operation.into()],
@@ -118,7 +118,7 @@ impl TxnRequest {
         }
     }
 
-    /// Whether something is true of an operation in either list, at any depth.
+    /// Whether the predicate matches any operation in either branch, including nested transactions.
     pub fn any(&self, predicate: &mut impl FnMut(Operation<'_>) -> bool) -> bool {
         let branches = self.success.iter().chain(&self.failure);
         branches.filter_map(RequestOp::operation).any(|operation| {
@@ -126,18 +126,18 @@ impl TxnRequest {
         })
     }
 
-    /// Whether it may change something.
+    /// Whether the transaction contains a put or delete.
     pub fn writes(&self) -> bool {
         self.any(&mut |operation| matches!(operation, Operation::Put(_) | Operation::Delete(_)))
     }
 
-    /// Whether it may need more space.
+    /// Whether the transaction contains a put, and so may need more storage.
     pub fn puts(&self) -> bool {
         self.any(&mut |operation| matches!(operation, Operation::Put(_)))
     }
 }
 
-/// The `range_end` of all keys that begin with `prefix`.
+/// The `range_end` that selects all keys starting with `prefix`.
 pub fn prefix_end(prefix: &[u8]) -> crate::Bytes {
     let Some(last) = prefix.iter().rposition(|byte| *byte < 0xff) else {
         return crate::Bytes::from_static(b"\0");

@@ -1,21 +1,21 @@
-//! The service `Lease`.
+//! Messages of the etcd v3 `Lease` service.
 
 use crate::ResponseHeader;
 
 messages! {
-    /// Makes a lease; the store chooses its id where that is 0.
+    /// Creates a lease. If the ID is 0, the store chooses one.
     LeaseGrantRequest { 1 ttl as "TTL": int64, 2 id as "ID": int64, }
 
-    /// The answer to a grant, and to a renewal.
+    /// The response to a lease grant or keep-alive.
     LeaseResponse { 1 header: (one ResponseHeader), 2 id as "ID": int64, 3 ttl as "TTL": int64, }
 
-    /// Names a lease: to renew it, to revoke it, or in a list.
+    /// Identifies a lease in keep-alive, revoke and list messages.
     LeaseId { 1 id as "ID": int64, }
 
-    /// Asks how long a lease still lives.
+    /// Requests a lease's remaining TTL.
     LeaseTimeToLiveRequest { 1 id as "ID": int64, 2 keys: bool, }
 
-    /// How long a lease still lives; -1 if there is none.
+    /// A lease's remaining TTL; -1 if the lease does not exist.
     LeaseTimeToLiveResponse {
         1 header: (one ResponseHeader), 2 id as "ID": int64, 3 ttl as "TTL": int64, 4 granted_ttl as "grantedTTL": int64,
         5 keys: (many bytes),

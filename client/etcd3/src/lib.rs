@@ -1,7 +1,7 @@
 //! The messages and errors of etcd's v3 API, as protocol buffers and as JSON.
 //!
-//! Names and numbers are those of etcd's `rpc.proto`, which also says what each field means. The alternatives of a `oneof` are
-//! optional fields here, which is the same on the wire.
+//! Field names and numbers follow etcd's `rpc.proto`, which documents each field. `oneof` members are
+//! optional fields here, which is wire-compatible.
 
 #![forbid(unsafe_code)]
 
@@ -23,12 +23,12 @@ pub use error::Error;
 pub use prost::Message;
 
 messages! {
-    /// Who answers, and at which revision.
+    /// Identifies the responding cluster and member, and the current revision.
     ResponseHeader { 1 cluster_id: uint64, 2 member_id: uint64, 3 revision: int64, 4 raft_term: uint64, }
 
-    /// Every request that has no fields.
+    /// Used for all requests without fields.
     Empty {}
 
-    /// Every answer that has nothing but its header.
+    /// Used for all responses that contain only a header.
     Done { 1 header: (one ResponseHeader), }
 }

@@ -1,13 +1,13 @@
-//! The service `Maintenance`, and gRPC's own `Health`.
+//! Messages of the etcd v3 `Maintenance` service and the standard gRPC `Health` service.
 
 use crate::ResponseHeader;
 
 enumerations! {
-    /// What an alarm is about.
+    /// The type of an alarm.
     AlarmType { None "NONE", NoSpace "NOSPACE", Corrupt "CORRUPT" }
-    /// What is done with alarms.
+    /// The action of an alarm request.
     AlarmAction { Get "GET", Activate "ACTIVATE", Deactivate "DEACTIVATE" }
-    /// Whether a server serves.
+    /// The status reported by a gRPC health check.
     ServingStatus { Unknown "UNKNOWN", Serving "SERVING", NotServing "NOT_SERVING" }
 }
 
@@ -18,10 +18,10 @@ messages! {
     /// An alarm of a member.
     AlarmMember { 1 member_id as "memberID": uint64, 2 alarm: (named AlarmType), }
 
-    /// The alarms that a request was about.
+    /// The alarms that were listed, raised or disarmed.
     AlarmResponse { 1 header: (one ResponseHeader), 2 alarms: (many AlarmMember), }
 
-    /// How a member is doing.
+    /// A member's status.
     StatusResponse {
         1 header: (one ResponseHeader), 2 version: string, 3 db_size as "dbSize": int64, 4 leader: uint64,
         5 raft_index as "raftIndex": uint64, 6 raft_term as "raftTerm": uint64,
@@ -29,21 +29,21 @@ messages! {
         9 db_size_in_use as "dbSizeInUse": int64, 10 is_learner as "isLearner": bool,
     }
 
-    /// The hash of all that a member stores.
+    /// The hash of a member's entire store.
     HashResponse { 1 header: (one ResponseHeader), 2 hash: uint32, }
 
-    /// Asks for the hash of the history up to a revision; 0 is the newest.
+    /// Requests the hash of the key history up to a revision; 0 means the latest.
     HashKvRequest { 1 revision: int64, }
 
-    /// The hash of the history.
+    /// The hash of the key history.
     HashKvResponse { 1 header: (one ResponseHeader), 2 hash: uint32, 3 compact_revision: int64, 4 hash_revision: int64, }
 
-    /// A piece of a snapshot.
+    /// A chunk of a snapshot.
     SnapshotResponse { 1 header: (one ResponseHeader), 2 remaining_bytes: uint64, 3 blob: bytes, }
 
-    /// Lets another member lead.
+    /// Transfers leadership to another member.
     MoveLeaderRequest { 1 target_id as "targetID": uint64, }
 
-    /// The answer to a health check.
+    /// The response to a health check.
     HealthCheckResponse { 1 status: (named ServingStatus), }
 }

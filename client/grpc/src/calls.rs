@@ -1,4 +1,4 @@
-//! Calls and answers.
+//! gRPC message framing, status handling and responses.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -17,52 +17,52 @@ use tokio::sync::mpsc;
 
 use crate::errors::{Any, RpcStatus};
 
-/// The longest message that is taken, in bytes: a Dockerfile may have 4 MiB, pieces of files are much shorter.
+/// Maximum accepted message size in bytes. A Dockerfile can be 4 MiB; file chunks are much smaller.
 const MAX_MESSAGE_BYTES: usize = 16 << 20;
 
-/// Whether it is compressed, and the length.
+/// Size of the gRPC message prefix: compression flag and length.
 const PREFIX_LEN: usize = 5;
 
-/// What may not stand in a header.
+/// Characters that must be percent-encoded in the `grpc-message` header.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 
 const STATUS: &str = "grpc-status";
 const MESSAGE: &str = "grpc-message";
 const DETAILS: &str = "grpc-status-details-bin";
 
-/// The body of everything that goes out.
+/// Body type of outgoing requests and responses.
 pub type OutBody = UnsyncBoxBody<Bytes, Infallible>;
 
-/// gRPC's numbers for the ways a call can fail, as far as they are used here.
+/// The gRPC status codes that Berth uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(i32)]
 pub enum Code {
-    /// The client has ended the call.
+    /// The client cancelled the call.
     Cancelled = 1,
-    /// Nothing more is known.
+    /// An unclassified error.
     Unknown = 2,
-    /// The request cannot be right.
+    /// The request is invalid.
     InvalidArgument = 3,
-    /// It took too long.
+    /// The call timed out.
     DeadlineExceeded = 4,
-    /// There is no such thing.
+    /// The requested object does not exist.
     NotFound = 5,
-    /// A limit is reached.
+    /// A limit was exceeded.
     ResourceExhausted = 8,
-    /// Something else has to happen first.
+    /// The system is not in the state that the call requires.
     FailedPrecondition = 9,
-    /// The server does not know that.
+    /// The server does not support the call.
     Unimplemented = 12,
-    /// The other side does not answer; a later try may work.
+    /// The peer is unreachable; a retry may succeed.
     Unavailable = 14,
 }
 
-/// Why a call has failed.
+/// The error status of a gRPC call.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Status(RpcStatus);
 
 impl Status {
-    /// With a message for people.
+    /// Creates a status with a human-readable message.
     pub fn new(code: Code, message: impl Into<String>) -> Self {
         Self(RpcStatus {
             code: code as i32,
@@ -71,32 +71,32 @@ impl Status {
         })
     }
 
-    /// With something that clients know how to show.
+    /// Adds a structured error detail for clients to display.
     #[must_use]
     pub fn with_detail(mut self, detail: Any) -> Self {
         self.0.details.push(detail);
         self
     }
 
-    /// Whether it has this number.
+    /// Whether the status has this code.
     #[must_use]
     pub fn is(&self, code: Code) -> bool {
         self.0.code == code as i32
     }
 
-    /// Its number.
+    /// The numeric status code.
     #[must_use]
     pub fn code(&self) -> i32 {
         self.0.code
     }
 
-    /// In words.
+    /// The human-readable error message.
     #[must_use]
     pub fn message(&self) -> &str {
         &self.0.message
     }
 
-    /// That of an answer's end; none when all went well.
+    /// Parses the status from response trailers; `Ok` if the call succeeded.
     fn from_headers(headers: &HeaderMap) -> Result<(), Self> {
         let code = headers
             .get(STATUS)
@@ -114,7 +114,7 @@ impl Status {
             })),
             None => Err(Self::new(
                 Code::Unavailable,
-                "the client ended an answer without a status",
+                "the client ended a response without a status",
             )),
         }
     }
@@ -145,23 +145,23 @@ impl From<RpcStatus> for Status {
     }
 }
 
-/// What stands in front of a message of this length.
+/// The gRPC prefix for a message of this length.
 #[must_use]
 pub fn prefix(length: usize) -> [u8; PREFIX_LEN] {
     let [a, b, c, d] = u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes();
     [0, a, b, c, d]
 }
 
-/// Adds a message with its length in front.
+/// Appends a length-prefixed message.
 pub fn append(message: &impl Message, out: &mut Vec<u8>) {
     let length = message.encoded_len();
     out.reserve(PREFIX_LEN + length);
     out.extend_from_slice(&prefix(length));
-    // The buffer grows as it has to.
+    // Cannot fail, since a `Vec` grows as needed.
     let _ = message.encode(out);
 }
 
-/// The same for a message whose last fields the caller encodes.
+/// Like `append`, but lets the caller encode additional trailing fields.
 pub fn append_with(message: &impl Message, out: &mut Vec<u8>, more: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();
     append(message, out);
@@ -170,14 +170,14 @@ pub fn append_with(message: &impl Message, out: &mut Vec<u8>, more: impl FnOnce(
     out[start..start + PREFIX_LEN].copy_from_slice(&prefix(length));
 }
 
-/// A message with its length in front.
+/// Encodes a length-prefixed message.
 pub fn framed(message: &impl Message) -> Bytes {
     let mut bytes = Vec::new();
     append(message, &mut bytes);
     bytes.into()
 }
 
-/// Says in the trailers of an answer how it ended, or in the head of one without messages.
+/// Writes the call's status to the trailers, or to the headers of a trailers-only response.
 pub fn write_status(result: Result<(), Status>, headers: &mut HeaderMap) {
     match result {
         Ok(()) => drop(headers.insert(STATUS, HeaderValue::from_static("0"))),
@@ -185,7 +185,7 @@ pub fn write_status(result: Result<(), Status>, headers: &mut HeaderMap) {
     }
 }
 
-/// Reads messages from a body.
+/// Reads length-prefixed gRPC messages from an HTTP body.
 #[derive(Debug)]
 pub struct MessageReader<B> {
     body: B,
@@ -198,7 +198,7 @@ where
     B: Body<Data = Bytes> + Unpin,
     B::Error: fmt::Display,
 {
-    /// Those of a body.
+    /// Creates a reader for a body.
     pub fn new(body: B) -> Self {
         Self {
             body,
@@ -207,10 +207,10 @@ where
         }
     }
 
-    /// The next one; none at the end of the body.
+    /// The next message; `None` at the end of the body.
     ///
     /// # Errors
-    /// When it cannot be read, or the connection fails.
+    /// If the message cannot be decoded or the connection fails.
     pub async fn next<M: Message + Default>(&mut self) -> Result<Option<M>, Status> {
         loop {
             if let Some(message) = self.take()? {
@@ -228,7 +228,7 @@ where
         }
     }
 
-    /// How long the next one is, before more of it is read; none at the end of the body.
+    /// The length of the next message, without waiting for its payload; `None` at the end of the body.
     ///
     /// # Errors
     /// When the connection fails.
@@ -237,17 +237,17 @@ where
         Ok(self.peek_prefix().map(|(_, length)| length))
     }
 
-    /// The bytes of the next message that have been read so far, and maybe more behind them.
+    /// The buffered bytes of the next message, possibly followed by later messages.
     pub fn buffered(&self) -> &[u8] {
         self.buffer.get(PREFIX_LEN..).unwrap_or_default()
     }
 
-    /// Whether it holds no buffer.
+    /// Whether the read buffer is empty.
     pub fn is_drained(&self) -> bool {
         self.buffer.is_empty()
     }
 
-    /// Reads more of the body; false at its end.
+    /// Reads the next frame of the body. Returns false at the end.
     ///
     /// # Errors
     /// When the connection fails.
@@ -257,7 +257,7 @@ where
         };
         let frame = frame.map_err(|error| Status::new(Code::Unavailable, error.to_string()))?;
         match frame.into_data() {
-            // Without a copy, if nobody else holds the bytes.
+            // Avoids a copy if the bytes are uniquely owned.
             Ok(data) if self.buffer.is_empty() => self.buffer = data.into(),
             Ok(data) => self.buffer.extend_from_slice(&data),
             Err(frame) => self.trailers = frame.into_trailers().ok(),
@@ -265,16 +265,16 @@ where
         Ok(true)
     }
 
-    /// Whether the next one is compressed, and its length.
+    /// The next message's compression flag and length.
     fn peek_prefix(&self) -> Option<(bool, usize)> {
         let [compressed, length @ ..] = *self.buffer.first_chunk::<PREFIX_LEN>()?;
         Some((compressed != 0, u32::from_be_bytes(length) as usize))
     }
 
-    /// What an answer ended with, once it has.
+    /// The final status from the trailers. Call after the body has ended.
     ///
     /// # Errors
-    /// When that was a failure.
+    /// If the status is missing or not OK.
     pub fn final_status(&self) -> Result<(), Status> {
         Status::from_headers(self.trailers.as_ref().unwrap_or(&HeaderMap::new()))
     }
@@ -300,17 +300,17 @@ where
         }
         self.buffer.advance(PREFIX_LEN);
         if self.buffer.len() == length {
-            // An empty rest would keep the whole buffer for as long as the stream is open.
+            // Take the whole buffer: an empty remainder would keep the allocation alive while the stream is open.
             return Ok(Some(std::mem::take(&mut self.buffer).freeze()));
         }
         Ok(Some(self.buffer.split_to(length).freeze()))
     }
 }
 
-/// The head of an answer tells how it ended when there is nothing else.
+/// Checks the status in the headers of a trailers-only response.
 ///
 /// # Errors
-/// When that was a failure.
+/// If the headers contain an error status.
 pub fn check_header_status(headers: &HeaderMap) -> Result<(), Status> {
     if headers.contains_key(STATUS) {
         Status::from_headers(headers)
@@ -319,7 +319,7 @@ pub fn check_header_status(headers: &HeaderMap) -> Result<(), Status> {
     }
 }
 
-/// An answer of pieces that come one after the other, and how it ends.
+/// Builds a response from a stream of chunks, followed by status trailers.
 fn build_response(chunks: impl Stream<Item = Result<Bytes, Status>> + Send + 'static) -> Response<OutBody> {
     let frames = stream::unfold(Some(Box::pin(chunks)), |chunks| async move {
         let mut chunks = chunks?;
@@ -337,12 +337,12 @@ fn build_response(chunks: impl Stream<Item = Result<Bytes, Status>> + Send + 'st
     response
 }
 
-/// An answer of one message, or a failure.
+/// Builds a unary response from a message or an error.
 pub fn unary_response<M: Message>(result: Result<M, Status>) -> Response<OutBody> {
     build_response(stream::iter([result.map(|message| framed(&message))]))
 }
 
-/// An answer of many messages.
+/// Builds a server-streaming response.
 pub fn streaming_response<M: Message + 'static>(messages: mpsc::Receiver<M>) -> Response<OutBody> {
     build_response(stream::unfold(messages, |mut messages| async move {
         let message = messages.recv().await?;
@@ -362,7 +362,7 @@ mod tests {
         reference: String,
     }
 
-    /// What arrives of some bytes, which come one by one.
+    /// Decodes messages from a body delivered one byte at a time.
     async fn read(bytes: &[u8]) -> Vec<Result<String, Status>> {
         let frames = bytes.iter().map(|byte| Ok(Frame::data(Bytes::from(vec![*byte]))));
         let frames: Vec<Result<_, Infallible>> = frames.collect();

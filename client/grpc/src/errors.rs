@@ -1,17 +1,17 @@
-//! How failures travel.
+//! Protobuf types for gRPC error details.
 
 use prost::Message;
 
 /// `google.rpc.Status`.
 #[derive(Clone, PartialEq, Message)]
 pub struct RpcStatus {
-    /// One of [`crate::Code`], or another number.
+    /// A [`crate::Code`] value or any other gRPC status code.
     #[prost(int32, tag = "1")]
     pub code: i32,
-    /// In words.
+    /// The human-readable error message.
     #[prost(string, tag = "2")]
     pub message: String,
-    /// For programs.
+    /// Machine-readable error details.
     #[prost(message, repeated, tag = "3")]
     pub details: Vec<Any>,
 }
@@ -19,10 +19,10 @@ pub struct RpcStatus {
 /// `google.protobuf.Any`.
 #[derive(Clone, PartialEq, Message)]
 pub struct Any {
-    /// Names the kind of message.
+    /// Identifies the message type.
     #[prost(string, tag = "1")]
     pub type_url: String,
-    /// The message.
+    /// The encoded message.
     #[prost(bytes = "vec", tag = "2")]
     pub value: Vec<u8>,
 }

@@ -1,4 +1,4 @@
-//! gRPC as both sides speak it: messages with their length in front, and a status behind them.
+//! Minimal gRPC support for clients and servers: length-prefixed messages and status trailers.
 #![forbid(unsafe_code)]
 
 mod calls;

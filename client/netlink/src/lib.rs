@@ -1,5 +1,5 @@
-//! Netlink without rights and without containers: messages, sockets, and which way the kernel sends packets. The executor builds
-//! its requests with it, and readers of services ask it whether an address is reached from here.
+//! Unprivileged, container-independent netlink support: messages, sockets and route lookups. The executor
+//! builds its requests with it, and service discovery uses it to check whether an address is reachable.
 #![forbid(unsafe_code)]
 
 pub mod message;

@@ -1,15 +1,15 @@
-//! The netlink wire format: messages, attributes, and reading them back without trusting any length.
+//! The netlink wire format: building messages and attributes, and parsing them with all lengths bounds-checked.
 
-/// Bytes of the header of a message.
+/// Size of `nlmsghdr` in bytes.
 pub(crate) const HEADER_LEN: usize = 16;
 
-/// Bytes of the header of an attribute.
+/// Size of `nlattr` in bytes.
 const ATTRIBUTE_HEADER_LEN: usize = 4;
 
-/// Everything in netlink starts at a multiple of this.
+/// Alignment of netlink messages and attributes, in bytes.
 const ALIGNMENT: usize = 4;
 
-/// Marks an attribute that holds attributes.
+/// `NLA_F_NESTED`: the attribute contains other attributes.
 const NESTED: u16 = 0x8000;
 
 /// The two top bits of an attribute's type are flags.
@@ -22,7 +22,7 @@ pub struct Message {
 }
 
 impl Message {
-    /// A request of this kind; `flags` in addition to `NLM_F_REQUEST`.
+    /// Starts a request of this message type. `flags` are combined with `NLM_F_REQUEST`.
     pub fn new(kind: u16, flags: u16) -> Self {
         let mut bytes = Vec::with_capacity(256);
         bytes.extend_from_slice(&0_u32.to_ne_bytes());
@@ -33,7 +33,7 @@ impl Message {
         Self { bytes }
     }
 
-    /// Appends the fixed part that follows the header in the protocol at hand.
+    /// Appends the protocol-specific fixed header that follows `nlmsghdr`.
     pub fn fixed(mut self, bytes: &[u8]) -> Self {
         self.put(bytes);
         self
@@ -48,7 +48,7 @@ impl Message {
         self
     }
 
-    /// Appends text that ends with a zero byte.
+    /// Appends a NUL-terminated string attribute.
     pub fn text(self, kind: u16, text: &str) -> Self {
         let mut payload = Vec::with_capacity(text.len() + 1);
         payload.extend_from_slice(text.as_bytes());
@@ -56,7 +56,7 @@ impl Message {
         self.attribute(kind, &payload)
     }
 
-    /// Appends an attribute that holds what `fill` appends.
+    /// Appends a nested attribute whose contents `fill` writes.
     pub fn nested(mut self, kind: u16, fill: impl FnOnce(Self) -> Self) -> Self {
         let start = self.open(kind | NESTED);
         let mut filled = fill(self);
@@ -64,7 +64,7 @@ impl Message {
         filled
     }
 
-    /// The finished message.
+    /// Fills in the length, flags and sequence number, and returns the encoded message.
     pub fn finish(mut self, sequence: u32, more_flags: u16) -> Vec<u8> {
         let length = u32::try_from(self.bytes.len()).expect("a message is far below 4 GiB");
         let flags = u16::from_ne_bytes([self.bytes[6], self.bytes[7]]) | more_flags;
@@ -79,7 +79,7 @@ impl Message {
         self.bytes.resize(self.bytes.len().next_multiple_of(ALIGNMENT), 0);
     }
 
-    /// Begins an attribute whose length is not known yet.
+    /// Starts an attribute whose length is not known yet.
     fn open(&mut self, kind: u16) -> usize {
         let start = self.bytes.len();
         self.bytes.extend_from_slice(&0_u16.to_ne_bytes());
@@ -88,12 +88,12 @@ impl Message {
     }
 
     fn close(&mut self, start: usize, end: usize) {
-        let length = u16::try_from(end - start).expect("attributes are built in bounded pieces");
+        let length = u16::try_from(end - start).expect("attributes are smaller than 64 KiB");
         self.bytes[start..start + 2].copy_from_slice(&length.to_ne_bytes());
     }
 }
 
-/// A message as it came from the kernel.
+/// A netlink message received from the kernel.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ReceivedMessage<'a> {
     pub(crate) kind: u16,
@@ -102,7 +102,7 @@ pub(crate) struct ReceivedMessage<'a> {
     pub(crate) payload: &'a [u8],
 }
 
-/// The messages of one datagram; ends at the first that does not fit.
+/// Iterates over the messages in a datagram, stopping at the first invalid length.
 pub(crate) fn messages(mut bytes: &[u8]) -> impl Iterator<Item = ReceivedMessage<'_>> {
     std::iter::from_fn(move || {
         let length = usize::try_from(read_u32(bytes, 0)?).ok()?;
@@ -119,7 +119,7 @@ pub(crate) fn messages(mut bytes: &[u8]) -> impl Iterator<Item = ReceivedMessage
     })
 }
 
-/// The attributes of a payload: type without flags, and content; ends at the first that does not fit.
+/// Iterates over attributes as (type without flags, payload), stopping at the first invalid length.
 pub fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
     std::iter::from_fn(move || {
         let length = usize::from(read_u16(bytes, 0)?);
@@ -139,7 +139,7 @@ pub fn attribute(bytes: &[u8], wanted: u16) -> Option<&[u8]> {
         .map(|(_, payload)| payload)
 }
 
-/// Text without the zero byte at its end.
+/// Reads a NUL-terminated string.
 pub fn text(payload: &[u8]) -> String {
     let end = payload
         .iter()
@@ -148,7 +148,7 @@ pub fn text(payload: &[u8]) -> String {
     String::from_utf8_lossy(&payload[..end]).into_owned()
 }
 
-/// A word in the machine's order.
+/// Reads a native-endian `u32` at an offset.
 pub fn read_u32(bytes: &[u8], offset: usize) -> Option<u32> {
     let bytes = bytes.get(offset..offset.checked_add(4)?)?;
     Some(u32::from_ne_bytes(bytes.try_into().ok()?))

@@ -1,13 +1,13 @@
-//! Which way the kernel sends packets, without sending any.
+//! Looks up the kernel's route to an address without sending packets.
 
 use std::net::Ipv4Addr;
 
 use crate::message::{Message, attribute, read_u32, text};
 use crate::socket::{Family, Reply, Socket};
 
-/// The kind of a message that describes a route.
+/// Message type of a route description.
 pub const RTM_NEWROUTE: u16 = 24;
-/// The kind of a message that asks for routes.
+/// Message type of a route query.
 pub const RTM_GETROUTE: u16 = 26;
 /// The attribute with a route's destination.
 pub const RTA_DST: u16 = 1;
@@ -17,31 +17,31 @@ const IFLA_INFO_KIND: u16 = 1;
 const RTA_OIF: u16 = 4;
 const RTA_GATEWAY: u16 = 5;
 const AF_INET: u8 = 2;
-/// The answer is to be the route itself, with its prefix, and not what it comes to.
+/// Requests the matching routing table entry with its prefix, instead of the resolved route.
 const RTM_F_FIB_MATCH: u32 = 0x2000;
-/// Made by the kernel for a subnet that an interface has an address of.
+/// Marks a route that the kernel created for a directly connected subnet.
 const RTPROT_KERNEL: u8 = 2;
 const RTN_LOCAL: u8 = 2;
 
-/// How an address is reached.
+/// The kind of route that reaches an address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RouteKind {
-    /// It is one of this host's own.
+    /// The address is assigned to this host.
     Local,
-    /// It is on a bridge of this host.
+    /// The address is on one of this host's bridges.
     Bridge,
-    /// It is on another network that this host has an address in.
+    /// The address is on another directly connected network.
     OnLink,
-    /// Somebody has made a route that leads there.
+    /// An explicitly configured route matches.
     Explicit,
-    /// Nothing but the default route leads there, if there is one.
+    /// Only the default route matches, or there is no route.
     Default,
 }
 
-/// The ways to some addresses, in their order, from the network namespace of the calling thread. It takes no rights.
+/// Looks up the route to each address, in order, in the calling thread's network namespace. Needs no privileges.
 ///
 /// # Errors
-/// When the kernel does not answer.
+/// If a netlink request fails.
 pub fn routes_to(addresses: &[Ipv4Addr]) -> std::io::Result<Vec<RouteKind>> {
     let mut socket = Socket::open(Family::Route)?;
     let routes = addresses.iter().map(|address| {
@@ -58,7 +58,7 @@ pub fn routes_to(addresses: &[Ipv4Addr]) -> std::io::Result<Vec<RouteKind>> {
                 let on_bridge = route == RouteKind::OnLink && is_bridge(&mut socket, interface)?;
                 Ok(if on_bridge { RouteKind::Bridge } else { route })
             }
-            // No way at all, or one that is closed.
+            // No route, or an unreachable, prohibit or blackhole route.
             Err(error) if is_unroutable(&error) => Ok(RouteKind::Default),
             Err(error) => Err(error),
         }
@@ -85,7 +85,7 @@ fn is_bridge(socket: &mut Socket, interface: u32) -> std::io::Result<bool> {
     Ok(kind.is_some_and(|kind| kind == "bridge"))
 }
 
-/// The way that a route is, and the number of its interface.
+/// Parses a route message into its kind and output interface index.
 fn parse_route(reply: &Reply) -> Option<(RouteKind, u32)> {
     if reply.kind != RTM_NEWROUTE {
         return None;

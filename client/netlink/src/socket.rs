@@ -1,4 +1,4 @@
-//! A netlink socket: requests with an answer, dumps, and batches of nftables messages.
+//! A netlink socket for requests, dumps and nftables batches.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -16,23 +16,23 @@ use rustix::net::{
 
 use crate::message::{HEADER_LEN, Message, messages, read_u32};
 
-/// The kernel answers within the call that asks; this only keeps a bug from hanging a thread for ever.
+/// The kernel responds synchronously, so this timeout only stops a bug from hanging a thread forever.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The kernel builds dumps in pieces of at most 32 KiB.
+/// The kernel sends dumps in chunks of at most 32 KiB.
 const RECEIVE_BUFFER: usize = 64 * 1024;
 
-/// A table that changes while it is dumped is read again, this long at most: where many containers come and go, most
-/// readings of a long one are disturbed.
+/// How long to retry a dump that concurrent changes interrupt. Under heavy container churn, most dumps of a
+/// large table are interrupted.
 const DUMP_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The pause after a disturbed reading.
+/// Delay before retrying an interrupted dump.
 const DUMP_RETRY_DELAY: Duration = Duration::from_millis(1);
 
-/// Room for answers, about 1 KiB each in the kernel's account.
+/// Socket receive buffer size. The kernel charges about 1 KiB per response.
 const SOCKET_BUFFER: usize = 1024 * 1024;
 
-/// What the kernel takes at once from a socket that has asked for no more room, less what it counts for itself.
+/// Largest message that is safe with the default send buffer, allowing for kernel overhead.
 const DEFAULT_MAX_SEND_BYTES: usize = 64 * 1024;
 
 const NLMSG_ERROR: u16 = 2;
@@ -41,7 +41,7 @@ const NLM_F_ACK: u16 = 4;
 const NLM_F_DUMP: u16 = 0x300;
 const NLM_F_DUMP_INTR: u16 = 0x10;
 
-/// Which part of the kernel to talk to.
+/// The netlink protocol family.
 #[derive(Debug, Clone, Copy)]
 pub enum Family {
     /// Links, addresses, routes.
@@ -50,12 +50,12 @@ pub enum Family {
     Netfilter,
 }
 
-/// One message of an answer: kind and payload.
+/// One message of a netlink response.
 #[derive(Debug)]
 pub struct Reply {
     /// The type of the message, such as `RTM_NEWLINK`.
     pub kind: u16,
-    /// What follows the header.
+    /// The bytes after `nlmsghdr`.
     pub payload: Vec<u8>,
 }
 
@@ -95,13 +95,13 @@ impl Socket {
         self.round_trip(message, NLM_F_ACK).map(drop)
     }
 
-    /// Sends a request that is answered by messages and an acknowledgement.
+    /// Sends a request and returns the messages received before its acknowledgement.
     pub fn get(&mut self, message: Message) -> io::Result<Vec<Reply>> {
         self.round_trip(message, NLM_F_ACK)
     }
 
-    /// Sends requests at once. The kernel carries each of them out, also after one that fails: the first failure is told,
-    /// with the place of its request.
+    /// Sends several requests in one write. The kernel processes all of them even if one fails. Returns the
+    /// first error and the index of its request.
     pub fn requests(&mut self, requests: Vec<Message>) -> Result<(), (usize, io::Error)> {
         let count = requests.len();
         let first = self.sequence.wrapping_add(1);
@@ -129,7 +129,7 @@ impl Socket {
         failed.map_or(Ok(()), Err)
     }
 
-    /// Reads a whole table.
+    /// Dumps a whole kernel table, retrying if the dump is interrupted.
     pub fn dump(&mut self, message: impl Fn() -> Message) -> io::Result<Vec<Reply>> {
         let deadline = Instant::now() + DUMP_RETRY_TIMEOUT;
         loop {
@@ -144,13 +144,14 @@ impl Socket {
         }
     }
 
-    /// Sends messages as one transaction: all of them happen, or none.
+    /// Sends messages as one atomic nftables transaction.
     pub fn batch(&mut self, begin: Message, requests: Vec<Message>, end: Message) -> io::Result<()> {
         let count = u32::try_from(requests.len()).map_err(|_| io::ErrorKind::InvalidInput)?;
         let first = self.sequence.wrapping_add(1);
         let mut bytes = begin.finish(self.next(), 0);
         for (index, request) in (1..).zip(requests) {
-            // Failures are told in any case, and thousands of answers would not fit.
+            // Request an ACK only for the last message: errors are always reported, and thousands of ACKs
+            // would overflow the buffer.
             let flags = if index == count { NLM_F_ACK } else { 0 };
             bytes.extend_from_slice(&request.finish(self.next(), flags));
         }
@@ -205,7 +206,7 @@ impl Socket {
             .collect())
     }
 
-    /// Answers that are left over must not be taken for those of the next request.
+    /// Discards leftover responses so that they are not attributed to the next request.
     fn drain(&mut self) {
         let (fd, buffer) = (&self.fd, &mut self.buffer);
         while matches!(recv(fd, &mut buffer[..], RecvFlags::DONTWAIT), Ok((length, _)) if length > 0) {}
@@ -218,7 +219,7 @@ impl Socket {
 
     fn send(&self, bytes: &[u8]) -> io::Result<()> {
         if bytes.len() > DEFAULT_MAX_SEND_BYTES {
-            // A message has to fit as a whole, whatever the host lets ordinary sockets have.
+            // The whole message must fit in the send buffer, even if that exceeds the host's usual limit.
             setsockopt(&self.fd, SndBufForce, &(bytes.len() * 2))?;
         }
         let sent = send(&self.fd, bytes, SendFlags::empty())?;
@@ -229,7 +230,7 @@ impl Socket {
         }
     }
 
-    /// Fills the buffer; says how much of it.
+    /// Receives into the buffer and returns the number of bytes.
     fn receive(&mut self) -> io::Result<usize> {
         let (fd, buffer) = (&self.fd, &mut self.buffer);
         let (length, _) = rustix::io::retry_on_intr(|| recv(fd, &mut buffer[..], RecvFlags::empty()))?;
@@ -240,22 +241,22 @@ impl Socket {
     }
 }
 
-/// Groups of messages about links, their IPv4 addresses, and routes of IPv4.
+/// Multicast groups for link, IPv4 address and IPv4 route notifications.
 const RTMGRP_LINK: u32 = 1;
 const RTMGRP_IPV4_IFADDR: u32 = 0x10;
 const RTMGRP_IPV4_ROUTE: u32 = 0x40;
 
-/// Hears of changes of the host's interfaces, whoever makes them.
+/// Receives notifications of all changes to the host's network interfaces.
 #[derive(Debug)]
 pub struct InterfaceMonitor(Socket);
 
 impl InterfaceMonitor {
-    /// From now on.
+    /// Subscribes to link and address changes.
     pub fn subscribe() -> io::Result<Self> {
         Self::of_groups(RTMGRP_LINK | RTMGRP_IPV4_IFADDR)
     }
 
-    /// Of changes of routes too.
+    /// Subscribes to link, address and route changes.
     pub fn subscribe_with_routes() -> io::Result<Self> {
         Self::of_groups(RTMGRP_LINK | RTMGRP_IPV4_IFADDR | RTMGRP_IPV4_ROUTE)
     }
@@ -266,12 +267,12 @@ impl InterfaceMonitor {
         Ok(Self(socket))
     }
 
-    /// Whether there were any since the last call.
+    /// Whether anything changed since the last call.
     pub fn has_changes(&mut self) -> bool {
         self.take().is_none_or(|changes| !changes.is_empty())
     }
 
-    /// Those since the last call; none if there were more than the kernel keeps.
+    /// Notifications since the last call; `None` if the kernel's buffer overflowed.
     pub fn take(&mut self) -> Option<Vec<Reply>> {
         let Socket { fd, buffer, .. } = &mut self.0;
         let (mut changes, mut is_complete) = (Vec::new(), true);
@@ -289,7 +290,7 @@ impl InterfaceMonitor {
     }
 }
 
-/// An error message starts with the negative error number, zero for success.
+/// An `NLMSG_ERROR` payload starts with a negative errno, or zero for success.
 fn outcome(payload: &[u8]) -> io::Result<()> {
     let code = read_u32(payload, 0).unwrap_or_default().cast_signed();
     if code == 0 {

@@ -1,4 +1,4 @@
-//! Those who send datagrams to a port that are passed on. Each has a socket of its own, to which the answers come.
+//! Session table of the UDP relay. Each client has its own upstream socket, which receives its responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,31 +11,31 @@ use tokio::task::AbortHandle;
 
 use crate::slots::RelaySlot;
 
-/// When a client asked, or was answered, for the last time.
+/// When a client last sent or received a datagram.
 #[derive(Debug, Clone)]
 pub(crate) struct LastActivity {
     started: Instant,
-    /// Microseconds since then.
+    /// Microseconds since `started`.
     at: Arc<AtomicU64>,
 }
 
-/// One of them.
+/// The relay session of one UDP client.
 #[derive(Debug)]
 pub(crate) struct Client {
     pub(crate) upstream: Arc<UdpSocket>,
-    /// Sends the answers back. The client is forgotten when this has ended.
+    /// The task that relays responses. The session is removed when it exits.
     pub(crate) response_task: AbortHandle,
     pub(crate) last_activity: LastActivity,
     pub(crate) slot: RelaySlot,
 }
 
-/// Those of a port.
+/// The UDP client sessions of one port.
 #[derive(Debug)]
 pub(crate) struct Clients {
     started: Instant,
-    /// With the time by which they stand in the order.
+    /// Each session with its timestamp in `order`.
     sessions: BTreeMap<UdpPeer, (u64, Client)>,
-    /// By the time of their last word, as far as that was looked at.
+    /// LRU order by last activity, updated lazily on eviction.
     order: BTreeSet<(u64, UdpPeer)>,
 }
 
@@ -59,7 +59,7 @@ impl Clients {
         }
     }
 
-    /// For a client that asks now.
+    /// Creates an activity timestamp set to now.
     pub(crate) fn last_activity(&self) -> LastActivity {
         let last = LastActivity {
             started: self.started,
@@ -69,11 +69,11 @@ impl Clients {
         last
     }
 
-    /// The socket of a client that asks again.
+    /// Returns an existing client's upstream socket and updates its activity time.
     pub(crate) fn socket(&mut self, peer: UdpPeer) -> Option<Arc<UdpSocket>> {
         let (_, client) = self.sessions.get(&peer)?;
         if client.response_task.is_finished() {
-            // Its answers would not come back any more.
+            // The response task has exited, so the session is unusable.
             self.remove(peer);
             return None;
         }
@@ -87,7 +87,7 @@ impl Clients {
         self.sessions.insert(peer, (at, client));
     }
 
-    /// Forgets a client whose answers have ended, unless it has begun anew.
+    /// Removes a client whose response task has exited, unless it has started a new session.
     pub(crate) fn remove_if_finished(&mut self, peer: UdpPeer) {
         let is_finished = |(_, client): &(u64, Client)| client.response_task.is_finished();
         if self.sessions.get(&peer).is_some_and(is_finished) {
@@ -95,13 +95,13 @@ impl Clients {
         }
     }
 
-    /// Takes the place of the client that was silent for longest.
+    /// Evicts the least recently active client and returns its slot.
     pub(crate) fn evict_oldest(&mut self) -> Option<RelaySlot> {
         loop {
             let (indexed_at, oldest) = *self.order.first()?;
             let client = self.remove(oldest)?;
             if client.last_activity.at() > indexed_at {
-                // It is not the oldest any more, or will be met again.
+                // The client has been active since it was indexed, so reinsert it with the new time.
                 self.insert(oldest, client);
                 continue;
             }

@@ -1,5 +1,5 @@
-//! Relays for TCP and UDP: accepting clients within the limit of open files, and passing their bytes on. The engine relays
-//! published ports to a fixed address with it; an ambassador chooses an instance of a service for each client.
+//! TCP and UDP relays that stay within the open file limit. The engine uses them to forward published ports
+//! to a fixed address; an ambassador picks a service instance for each client.
 #![forbid(unsafe_code)]
 
 mod clients;
@@ -16,10 +16,10 @@ pub use slots::{RelaySlots, SlotPool};
 pub use tcp::{accept_streams, prepare_stream, relay_bidirectional};
 pub use udp::{DatagramService, connect_datagrams, relay_datagrams};
 
-/// The pause after a socket has failed, so that a lasting failure does not take all of a processor.
+/// Delay after a socket error, so that a persistent error does not cause a busy loop.
 const ERROR_BACKOFF: Duration = Duration::from_millis(100);
 
 async fn back_off(error: &io::Error) {
-    tracing::debug!(%error, "a socket of a relay failed");
+    tracing::debug!(%error, "relay socket error");
     tokio::time::sleep(ERROR_BACKOFF).await;
 }

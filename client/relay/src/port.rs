@@ -1,4 +1,4 @@
-//! A port that clients come to, by TCP or by UDP.
+//! A TCP or UDP port that the relay listens on.
 
 use std::io;
 use std::net::SocketAddr;
@@ -11,17 +11,17 @@ use crate::slots::RelaySlots;
 use crate::tcp;
 use crate::udp::{FixedAddress, relay_datagrams};
 
-/// A port that is bound.
+/// A bound TCP or UDP port.
 #[derive(Debug)]
 pub enum Port {
-    /// TCP; it listens.
+    /// A listening TCP socket.
     Tcp(TcpListener),
-    /// UDP
+    /// A bound UDP socket.
     Udp(UdpResponder),
 }
 
 impl Port {
-    /// Passes all clients on to one address until `stopped` returns; their connections end then, too.
+    /// Relays all clients to one address until `stopped` completes, then closes their connections.
     pub async fn relay_to(self, to: SocketAddr, slots: &RelaySlots, stopped: impl Future<Output = ()>) {
         match self {
             Self::Tcp(listener) => tcp::relay(listener, to, &slots.tcp.for_port(), stopped).await,
@@ -32,7 +32,7 @@ impl Port {
     }
 }
 
-/// In a Tokio runtime; the socket must not block.
+/// Requires a Tokio runtime and a non-blocking socket.
 impl TryFrom<std::net::TcpListener> for Port {
     type Error = io::Error;
 
@@ -41,7 +41,7 @@ impl TryFrom<std::net::TcpListener> for Port {
     }
 }
 
-/// In a Tokio runtime; the socket must not block.
+/// Requires a Tokio runtime and a non-blocking socket.
 impl TryFrom<std::net::UdpSocket> for Port {
     type Error = io::Error;
 

@@ -1,5 +1,5 @@
-//! Places for clients whose connections and datagrams are passed on to others. Each takes descriptors of this process, so its limit
-//! of open files says how many there are.
+//! Limits the number of relayed clients. Each uses file descriptors, so the number of slots is derived from
+//! `RLIMIT_NOFILE`.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -8,21 +8,21 @@ use std::time::{Duration, Instant};
 use rustix::process::{Resource, getrlimit};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// So much of the limit of open files is the number of connections, which take two each, and that of clients of UDP. The last quarter
-/// is for everything else.
+/// The open file limit divided by this is the number of TCP slots (two descriptors each) and of UDP slots
+/// (one each). That leaves a quarter for everything else.
 const FILE_LIMIT_DIVISOR: usize = 4;
 
-/// Shortest time between two lines of the log about full places.
+/// Minimum interval between warnings that all slots are in use.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A client has it until this is dropped.
+/// A client's slot, released on drop.
 pub(crate) type RelaySlot = OwnedSemaphorePermit;
 
-/// Places of one kind, for the clients of a port. All ports have the same ones.
+/// One port's handle to the TCP or UDP client slots, which all ports share.
 #[derive(Debug, Clone)]
 pub struct SlotPool {
     shared: Arc<SharedSlots>,
-    /// How often a client of this port found none.
+    /// Number of times a client of this port found no free slot.
     exhausted_count: Arc<AtomicU64>,
     /// Datagrams to this port that were dropped.
     dropped: Arc<AtomicU64>,
@@ -34,17 +34,17 @@ struct SharedSlots {
     limit: usize,
     exhausted_count: AtomicU64,
     dropped: AtomicU64,
-    /// What becomes of clients that find none.
+    /// Log text that describes what happens to clients when no slot is free.
     overflow_message: &'static str,
     last_warning: Mutex<Option<Instant>>,
 }
 
-/// The places of a process.
+/// The process-wide TCP and UDP slot pools.
 #[derive(Debug, Clone)]
 pub struct RelaySlots {
-    /// For connections.
+    /// Slots for TCP connections.
     pub tcp: SlotPool,
-    /// For clients that send datagrams.
+    /// Slots for UDP clients.
     pub udp: SlotPool,
 }
 
@@ -65,13 +65,13 @@ impl SlotPool {
         }
     }
 
-    /// Others, of which there are no more than this.
+    /// Creates a separate pool with at most `limit` slots.
     #[must_use]
     pub fn with_limit(&self, limit: usize) -> Self {
         Self::new(limit.min(self.shared.limit), self.shared.overflow_message)
     }
 
-    /// The same ones, for another port.
+    /// Returns a handle to the same pool with fresh per-port counters.
     #[must_use]
     pub fn for_port(&self) -> Self {
         Self {
@@ -81,7 +81,7 @@ impl SlotPool {
         }
     }
 
-    /// A place if there is one. If not, that is counted, and the log tells of it now and then.
+    /// Acquires a slot if one is free. Otherwise counts the miss and logs a rate-limited warning.
     #[must_use]
     pub fn try_acquire(&self) -> Option<RelaySlot> {
         let slot = Arc::clone(&self.shared.free).try_acquire_owned().ok();
@@ -92,7 +92,7 @@ impl SlotPool {
         slot
     }
 
-    /// Waits for a place.
+    /// Waits for a free slot.
     pub async fn acquire(&self) -> Option<RelaySlot> {
         match self.try_acquire() {
             Some(slot) => Some(slot),
@@ -100,19 +100,19 @@ impl SlotPool {
         }
     }
 
-    /// How often a client of this port found none.
+    /// Number of times a client of this port found no free slot.
     #[must_use]
     pub fn exhausted_count(&self) -> u64 {
         self.exhausted_count.load(Ordering::Relaxed)
     }
 
-    /// How often a client of any port found none.
+    /// Number of times a client of any port found no free slot.
     #[must_use]
     pub fn total_exhausted_count(&self) -> u64 {
         self.shared.exhausted_count.load(Ordering::Relaxed)
     }
 
-    /// So many datagrams to this port were dropped.
+    /// Records dropped datagrams for this port.
     pub fn record_dropped(&self, datagrams: u64) {
         if datagrams > 0 {
             self.dropped.fetch_add(datagrams, Ordering::Relaxed);
@@ -132,7 +132,7 @@ impl SlotPool {
         self.shared.dropped.load(Ordering::Relaxed)
     }
 
-    /// How many are taken, by the clients of all ports.
+    /// Number of slots in use across all ports.
     #[must_use]
     pub fn in_use(&self) -> usize {
         self.shared.limit - self.shared.free.available_permits()
@@ -148,7 +148,7 @@ impl SharedSlots {
             tracing::warn!(
                 most = self.limit,
                 times,
-                "as many clients are passed on as may be (limit of open files): {}",
+                "relay client limit reached (open file limit): {}",
                 self.overflow_message
             );
         }
@@ -156,21 +156,21 @@ impl SharedSlots {
 }
 
 impl RelaySlots {
-    /// Those of a process that may have so many open files.
+    /// Creates pools sized for this open file limit.
     #[must_use]
     pub fn new(files: usize) -> Self {
-        // What is unlimited is more than anybody needs.
+        // Cap an unlimited file limit at the semaphore's maximum.
         let limit = (files / FILE_LIMIT_DIVISOR).clamp(1, Semaphore::MAX_PERMITS);
         Self {
             tcp: SlotPool::new(limit, "further connections wait until others end"),
             udp: SlotPool::new(
                 limit,
-                "further ones take the places of those that were silent for longest, or their datagrams are dropped",
+                "new clients evict the longest-idle ones, or their datagrams are dropped",
             ),
         }
     }
 
-    /// Those of this process, by its limit of open files.
+    /// Creates pools sized for this process's `RLIMIT_NOFILE`.
     #[must_use]
     pub fn from_rlimit() -> Self {
         let files = getrlimit(Resource::Nofile).current;
@@ -199,7 +199,7 @@ mod tests {
         );
         let waiting = tokio::spawn(async move { other.acquire().await.is_some() });
         drop(taken);
-        assert!(waiting.await.expect("a place"));
+        assert!(waiting.await.expect("a slot"));
         assert_eq!((slots.udp.in_use(), slots.udp.total_exhausted_count()), (0, 0));
         assert!(slots.tcp.with_limit(1).try_acquire().is_some());
         assert!(RelaySlots::new(usize::MAX).udp.try_acquire().is_some());

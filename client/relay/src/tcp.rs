@@ -1,4 +1,4 @@
-//! Passes connections on.
+//! TCP relay.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
@@ -14,21 +14,20 @@ use tokio::time::timeout;
 use crate::back_off;
 use crate::slots::SlotPool;
 
-/// What is read at once, in bytes; a connection that fills this gets the larger buffer, as long as there is much to read.
+/// Read buffer sizes in bytes. A connection that fills the small buffer uses the large one until traffic drops.
 const BUFFER: usize = 8 * 1024;
 const LARGE_BUFFER: usize = 256 * 1024;
 
-/// How long a container may take to accept a connection; then the client's is closed.
+/// Timeout for connecting to the container, after which the client connection is closed.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A connection that is silent for so long is asked whether the other side is there, so many times, in so many seconds each:
-/// hosts that vanish end no connection.
+/// TCP keepalive idle time, probe count and probe interval. Needed because a dead host does not close its connections.
 const KEEPALIVE_IDLE_SECS: u32 = 60;
 const KEEPALIVE_PROBES: u32 = 4;
 const KEEPALIVE_INTERVAL_SECS: u32 = 15;
 
-/// Takes connections until `stopped` returns, as far as there are places; further ones wait to be accepted. Gives those that go on:
-/// they end with the set.
+/// Accepts connections until `stopped` completes; without a free slot they wait in the backlog. Returns the
+/// tasks of the open connections, which are aborted when the set is dropped.
 pub async fn accept_streams<A: Future<Output = ()> + Send + 'static>(
     listener: TcpListener,
     slots: &SlotPool,
@@ -41,7 +40,7 @@ pub async fn accept_streams<A: Future<Output = ()> + Send + 'static>(
     loop {
         let accepted = async {
             let accepted = listener.accept().await;
-            // One that waits for a place keeps the next ones of its port from being accepted, and no others.
+            // Waiting for a slot blocks further accepts on this port only.
             (accepted, slots.acquire().await)
         };
         let (accepted, slot) = tokio::select! {
@@ -68,10 +67,10 @@ pub async fn accept_streams<A: Future<Output = ()> + Send + 'static>(
     }
 }
 
-/// Prepares a connection that is passed on: nothing waits for more to come, and a side that has vanished is noticed.
+/// Enables `TCP_NODELAY` and keepalive on a relayed connection.
 ///
 /// # Errors
-/// When the kernel refuses.
+/// If `setsockopt` fails.
 pub fn prepare_stream(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     setsockopt(stream, sockopt::KeepAlive, &true)?;
@@ -81,10 +80,10 @@ pub fn prepare_stream(stream: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-/// Passes on what both sides say, to the ends of both. `asked` and `answered` are told how many bytes were passed on.
+/// Copies data in both directions until both reach EOF. `on_request` and `on_response` receive the byte counts.
 ///
 /// # Errors
-/// When one side breaks off.
+/// If either connection fails.
 pub async fn relay_bidirectional(
     client: &mut TcpStream,
     service: &mut TcpStream,
@@ -98,8 +97,8 @@ pub async fn relay_bidirectional(
     tokio::try_join!(requests, responses).map(drop)
 }
 
-/// Passes on what comes, to its end, and then the end. Whoever takes nothing more may have said why: the other direction still
-/// passes that on, and then ends by itself.
+/// Copies one direction until EOF, then shuts down the writer. A broken pipe is not an error: the receiver
+/// may have sent an error response, which the other direction must still deliver.
 async fn copy_one_way(
     mut from: ReadHalf<'_>,
     mut to: WriteHalf<'_>,
@@ -127,7 +126,7 @@ async fn copy_one_way(
     }
 }
 
-/// Takes connections, and passes them on to this address, until `stopped` returns: they end then, too.
+/// Accepts connections and relays them to this address until `stopped` completes, then closes them.
 pub(crate) async fn relay(
     listener: TcpListener,
     to: SocketAddr,
@@ -160,7 +159,7 @@ mod tests {
     use super::*;
     use crate::slots::RelaySlots;
 
-    /// A relay to somebody who listens, and how to end it.
+    /// Starts a relay. Returns the upstream listener, the relay's address, its stop channel and its task.
     async fn start(slots: SlotPool) -> (TcpListener, SocketAddr, oneshot::Sender<()>, JoinHandle<()>) {
         let upstream = TcpListener::bind("127.0.0.1:0").await.expect("bound");
         let listener = TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).await.expect("bound");
@@ -191,7 +190,7 @@ mod tests {
         assert_eq!(text, "answer");
         drop(stop);
         task.await.expect("ended");
-        let refused = TcpStream::connect(at).await.expect_err("nobody listens");
+        let refused = TcpStream::connect(at).await.expect_err("the port is closed");
         assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);
     }
 
@@ -219,9 +218,9 @@ mod tests {
         let at = listener.local_addr().expect("an address");
         let stream = TcpStream::connect(at).await.expect("connected");
         prepare_stream(&stream).expect("prepared");
-        assert!(getsockopt(&stream, sockopt::KeepAlive).expect("told"));
+        assert!(getsockopt(&stream, sockopt::KeepAlive).expect("getsockopt"));
         assert_eq!(
-            getsockopt(&stream, sockopt::TcpKeepIdle).expect("told"),
+            getsockopt(&stream, sockopt::TcpKeepIdle).expect("getsockopt"),
             KEEPALIVE_IDLE_SECS
         );
     }

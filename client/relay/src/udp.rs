@@ -1,4 +1,4 @@
-//! Passes datagrams on, and their answers back to whoever asked.
+//! UDP relay: forwards datagrams upstream and responses back to the client.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -14,37 +14,38 @@ use crate::back_off;
 use crate::clients::{Client, Clients, LastActivity};
 use crate::slots::SlotPool;
 
-/// How long nothing may come back before a client is forgotten; Docker's number.
+/// A session expires after this long without a response, as in Docker.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// The longest datagram.
+/// Maximum datagram size in bytes.
 const MAX_DATAGRAM_BYTES: usize = 65_535;
 
-/// Who takes the datagrams of a port.
+/// The backend that receives a port's datagrams.
 pub trait DatagramService: Send + Sync + 'static {
-    /// What a client has as long as it is passed on.
+    /// Per-client state held for the duration of a session.
     type Lease: Send + Sync + 'static;
 
-    /// A socket for a new client, connected with whoever answers it; none while nobody does.
+    /// Opens an upstream socket for a new client; `None` if no backend is available.
     fn connect(&self) -> impl Future<Output = Option<(UdpSocket, Self::Lease)>> + Send;
 
-    /// Returns when a client has to begin anew.
+    /// Completes when the session must be closed, so that the client gets a new backend.
     fn backend_removed(&self, _lease: &Self::Lease) -> impl Future<Output = ()> + Send {
         std::future::pending()
     }
 
-    /// So many bytes were passed on.
+    /// Called with the number of bytes forwarded upstream.
     fn on_request(&self, _length: usize) {}
 
-    /// So many bytes came back; with the first ones, how long after the client had begun.
+    /// Called with the number of bytes relayed back and, for the first response, the time since the session started.
     fn on_response(&self, _length: usize, _first: Option<Duration>) {}
 
-    /// The socket of a client has failed.
+    /// Called when a client's upstream socket fails.
     fn on_error(&self, _lease: &Self::Lease, _error: &io::Error) {}
 }
 
-/// Passes datagrams on until `stopped` returns. Without a place for a new client, the one of this port that was silent for longest is
-/// forgotten; a datagram is dropped only if the port has none, or the kernel had no room for it; both are counted.
+/// Relays datagrams until `stopped` completes. If no slot is free for a new client, this port's least
+/// recently active client is evicted. A datagram is dropped only if there is none to evict or the receive
+/// buffer overflows; both cases are counted.
 pub async fn relay_datagrams<S: DatagramService>(
     port: UdpResponder,
     service: Arc<S>,
@@ -110,11 +111,11 @@ pub async fn relay_datagrams<S: DatagramService>(
             Err(error) => tracing::debug!(?peer, %error, "a datagram was lost"),
         }
     }
-    // They hold the port's socket.
+    // Wait for the response tasks, which keep the port's socket open.
     response_tasks.shutdown().await;
 }
 
-/// The way back to a client.
+/// The state needed to relay responses back to one client.
 struct ReturnPath {
     port: Arc<UdpResponder>,
     upstream: Arc<UdpSocket>,
@@ -123,8 +124,8 @@ struct ReturnPath {
 }
 
 impl ReturnPath {
-    /// Sends answers back until there are none for a while. A port that nobody listens on answers by an error: the client may
-    /// try again.
+    /// Relays responses until the idle timeout. A closed upstream port causes a socket error, which ends the
+    /// session so that the client can retry.
     async fn relay_responses<S: DatagramService>(self, service: Arc<S>, lease: S::Lease) -> UdpPeer {
         let started = Instant::now();
         let mut first = true;
@@ -148,13 +149,13 @@ impl ReturnPath {
                     let first = std::mem::take(&mut first).then(|| started.elapsed());
                     service.on_response(datagram.len(), first);
                 }
-                Err(error) => tracing::debug!(asker = ?self.peer, %error, "an answer was lost"),
+                Err(error) => tracing::debug!(asker = ?self.peer, %error, "cannot relay UDP response"),
             }
         }
     }
 }
 
-/// Only a client that is answered has memory for it: there may be many.
+/// Allocates the buffer only once the socket is readable, since there may be many idle clients.
 async fn receive(socket: &UdpSocket) -> io::Result<Vec<u8>> {
     loop {
         socket.readable().await?;
@@ -166,10 +167,10 @@ async fn receive(socket: &UdpSocket) -> io::Result<Vec<u8>> {
     }
 }
 
-/// A socket for one client, connected with the address that answers it.
+/// Opens a UDP socket for one client, connected to the upstream address.
 ///
 /// # Errors
-/// When the kernel has no socket, or no route to the address.
+/// If the socket cannot be created or there is no route to the address.
 pub async fn connect_datagrams(to: SocketAddr) -> io::Result<UdpSocket> {
     let own = match to {
         SocketAddr::V4(_) => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
@@ -180,7 +181,7 @@ pub async fn connect_datagrams(to: SocketAddr) -> io::Result<UdpSocket> {
     Ok(socket)
 }
 
-/// One address takes the datagrams of all clients.
+/// A backend that sends all clients' datagrams to one address.
 #[derive(Debug)]
 pub(crate) struct FixedAddress(pub(crate) SocketAddr);
 
@@ -235,7 +236,7 @@ mod tests {
             client
         }
 
-        /// Where the question comes from, after it was answered.
+        /// Echoes a payload through the relay and returns the source address that the upstream saw.
         async fn round_trip(&self, client: &UdpSocket, payload: &[u8]) -> SocketAddr {
             let mut buffer = [0; 16];
             client.send(payload).await.expect("sent");
@@ -276,10 +277,14 @@ mod tests {
         assert_eq!(
             relay.round_trip(&one, b"1").await,
             first,
-            "it asked after the other one"
+            "the more recent client keeps its session"
         );
-        assert_ne!(relay.round_trip(&two, b"2").await, second, "it begins anew");
-        // Another port has none to give up.
+        assert_ne!(
+            relay.round_trip(&two, b"2").await,
+            second,
+            "the evicted client gets a new session"
+        );
+        // A second port has no client of its own to evict.
         let other = TestRelay::new(slots.clone()).await;
         other.client().await.send(b"lost").await.expect("sent");
         while slots.total_exhausted_count() < 3 {

@@ -1,4 +1,4 @@
-//! The terminal of the person at this end of a session: its size, and raw mode, in which every key goes to the other end.
+//! The local terminal of an interactive session: its size, and raw mode, which forwards every keystroke.
 
 use std::io::{self, Stdin, stdin, stdout};
 
@@ -7,14 +7,14 @@ use rustix::termios::{OptionalActions, Termios, isatty, tcgetattr, tcgetwinsize,
 /// The size of a terminal in characters.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Size {
-    /// Lines.
+    /// Height in lines.
     pub rows: u16,
-    /// Characters of a line.
+    /// Width in characters.
     pub columns: u16,
 }
 
 impl Size {
-    /// The size of the terminal on standard output, if there is one that knows it.
+    /// The size of the terminal on standard output; `None` if it is not a terminal or reports no size.
     #[must_use]
     pub fn of_stdout() -> Option<Self> {
         let size = tcgetwinsize(stdout()).ok()?;
@@ -31,7 +31,7 @@ pub fn stdin_is_terminal() -> bool {
     isatty(stdin())
 }
 
-/// The terminal on standard input in raw mode. Dropping it brings the old mode back.
+/// Puts the terminal on standard input in raw mode, and restores the previous mode on drop.
 pub struct RawConsole {
     stdin: Stdin,
     before: Termios,
@@ -47,7 +47,7 @@ impl RawConsole {
     /// Sets raw mode.
     ///
     /// # Errors
-    /// What the system says, where standard input is no terminal.
+    /// If standard input is not a terminal.
     pub fn set() -> io::Result<Self> {
         let stdin = stdin();
         let before = tcgetattr(&stdin)?;
@@ -60,7 +60,7 @@ impl RawConsole {
 
 impl Drop for RawConsole {
     fn drop(&mut self) {
-        // A terminal that has gone needs nothing.
+        // Ignore errors: a closed terminal does not need restoring.
         let _ = tcsetattr(&self.stdin, OptionalActions::Now, &self.before);
     }
 }

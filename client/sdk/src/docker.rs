@@ -1,4 +1,4 @@
-//! The Engine API: containers and the daemon itself.
+//! Docker Engine API client: container and daemon endpoints.
 
 mod build;
 mod exec;
@@ -40,17 +40,17 @@ use crate::streams::{Attached, FrameStream, LineStream};
 use crate::tls::ClientTls;
 use crate::transport::{Answer, Call, Transport};
 
-/// The version of the API that these documents are of.
+/// Path prefix for the Docker API version that this client uses.
 const API: &str = "/v1.44";
 
-/// Longest wait for a ping: an engine that is there answers at once.
+/// Timeout for a ping. A running engine responds immediately.
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Pieces of an upload, and how many of them may wait for the connection.
+/// Upload chunk size, and the number of chunks that can be queued for the connection.
 const UPLOAD_CHUNK_BYTES: usize = 64 * 1024;
 const UPLOAD_QUEUE: usize = 4;
 
-/// What stands in a path as it is: names of images keep slashes, colons and digests.
+/// Characters to percent-encode in a path. Slashes, colons and `@` in image references are kept.
 const NAME_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'/')
     .remove(b':')
@@ -60,7 +60,7 @@ const NAME_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'.')
     .remove(b'~');
 
-/// A wait that the engine knows of already: whatever happens from now on is not missed.
+/// A container wait that the engine has already registered, so a later exit cannot be missed.
 #[derive(Debug)]
 pub struct PendingExit {
     transport: Transport,
@@ -68,10 +68,10 @@ pub struct PendingExit {
 }
 
 impl PendingExit {
-    /// The exit code.
+    /// Waits for the container's exit code.
     ///
     /// # Errors
-    /// A broken connection, or an engine that could not wait.
+    /// If the connection breaks or the engine reports a wait error.
     pub async fn code(self) -> Result<i64, SdkError> {
         let reply = self.transport.collect(self.response).await?;
         let waited: WaitResponse = parse_json(&self.transport, &reply)?;
@@ -85,14 +85,14 @@ impl PendingExit {
     }
 }
 
-/// A client of an engine.
+/// A Docker Engine API client.
 #[derive(Debug, Clone)]
 pub struct EngineClient {
     transport: Transport,
 }
 
 impl EngineClient {
-    /// A client of the engine at `endpoint`.
+    /// Creates a client for the engine at `endpoint`.
     #[must_use]
     pub fn new(endpoint: Endpoint) -> Self {
         Self {
@@ -100,7 +100,7 @@ impl EngineClient {
         }
     }
 
-    /// The same with these certificates, where the endpoint is over TLS.
+    /// Sets the certificates to use for a TLS endpoint.
     #[must_use]
     pub fn with_tls(self, tls: Option<ClientTls>) -> Self {
         Self {
@@ -108,22 +108,22 @@ impl EngineClient {
         }
     }
 
-    /// A client of the engine on a unix socket.
+    /// Creates a client for the engine on a Unix socket.
     #[must_use]
     pub fn unix(path: &Path) -> Self {
         Self::new(Endpoint::Unix(path.to_owned()))
     }
 
-    /// Where the engine is.
+    /// The engine's address.
     #[must_use]
     pub fn endpoint(&self) -> &Endpoint {
         self.transport.endpoint()
     }
 
-    /// Whether the engine answers.
+    /// Checks that the engine responds.
     ///
     /// # Errors
-    /// Why not.
+    /// If the engine is unreachable or returns an error.
     pub async fn ping(&self) -> Result<(), SdkError> {
         let reply = self
             .transport
@@ -132,26 +132,26 @@ impl EngineClient {
         check_status(&self.transport, &reply)
     }
 
-    /// The versions of the engine.
+    /// The engine's version information.
     ///
     /// # Errors
-    /// As every request: no connection, or the engine's refusal.
+    /// If the connection fails or the engine returns an error.
     pub async fn version(&self) -> Result<VersionInfo, SdkError> {
         self.get("/version", &Query::new()).await
     }
 
-    /// The state of the engine.
+    /// System information, as in `docker info`.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn info(&self) -> Result<SystemInfo, SdkError> {
         self.get("/info", &Query::new()).await
     }
 
-    /// Makes a container.
+    /// Creates a container.
     ///
     /// # Errors
-    /// As every request; 404 is an unknown image, 409 a name that is taken.
+    /// Connection or API errors; 404 if the image does not exist, 409 if the name is in use.
     pub async fn create(
         &self,
         name: Option<&str>,
@@ -167,23 +167,23 @@ impl EngineClient {
     /// Starts a container.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn start(&self, container: &str) -> Result<(), SdkError> {
         self.container_action(container, "/start", &Query::new()).await
     }
 
-    /// Stops a container; `grace` seconds after the stop signal it is killed.
+    /// Stops a container, killing it `grace` seconds after the stop signal.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn stop(&self, container: &str, grace: Option<i64>) -> Result<(), SdkError> {
         self.stop_by(container, None, grace).await
     }
 
-    /// Stops a container as [`Self::stop`] does, by a signal of the caller's choice: a number or a name; the container's own unless one is given.
+    /// Like [`Self::stop`], with a signal number or name. Defaults to the container's stop signal.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn stop_by(
         &self,
         container: &str,
@@ -196,18 +196,18 @@ impl EngineClient {
         self.container_action(container, "/stop", &query).await
     }
 
-    /// Stops a container if it runs, and starts it.
+    /// Restarts a container, or starts it if it is not running.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn restart(&self, container: &str, grace: Option<i64>) -> Result<(), SdkError> {
         self.restart_by(container, None, grace).await
     }
 
-    /// Stops a container if it runs, and starts it, by a signal of the caller's choice: a number or a name; the container's own unless one is given.
+    /// Restarts a container, stopping it with a signal number or name. Defaults to the container's stop signal.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn restart_by(
         &self,
         container: &str,
@@ -220,20 +220,20 @@ impl EngineClient {
         self.container_action(container, "/restart", &query).await
     }
 
-    /// Sends a signal, by number or name; SIGKILL unless one is given.
+    /// Sends a signal by number or name; defaults to SIGKILL.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn kill(&self, container: &str, signal: Option<&str>) -> Result<(), SdkError> {
         let mut query = Query::new();
         query.optional("signal", signal);
         self.container_action(container, "/kill", &query).await
     }
 
-    /// Removes a container; with `force` a running one too.
+    /// Removes a container. `force` allows removing a running one.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn remove(&self, container: &str, force: bool, volumes: bool) -> Result<(), SdkError> {
         let mut query = Query::new();
         query.flag("force", force);
@@ -246,7 +246,7 @@ impl EngineClient {
     /// Lists containers.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn list(&self, options: &ListOptions) -> Result<Vec<ContainerSummary>, SdkError> {
         let mut query = Query::new();
         query.flag("all", options.all);
@@ -255,10 +255,10 @@ impl EngineClient {
         self.get("/containers/json", &query).await
     }
 
-    /// Everything about a container.
+    /// Inspects a container.
     ///
     /// # Errors
-    /// As every request; 404 when there is none.
+    /// Connection or API errors; 404 if the container does not exist.
     pub async fn inspect(&self, container: &str) -> Result<ContainerInspect, SdkError> {
         self.get(&format!("/containers/{}/json", escape(container)), &Query::new())
             .await
@@ -267,7 +267,7 @@ impl EngineClient {
     /// Reads the log of a container.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn logs(&self, container: &str, options: &LogsOptions) -> Result<FrameStream, SdkError> {
         let mut query = Query::new();
         query.flag("stdout", options.stdout);
@@ -283,10 +283,10 @@ impl EngineClient {
         Ok(FrameStream::new(response))
     }
 
-    /// Attaches to a container, which need not run yet. `keys` leave its terminal, such as `ctrl-p,ctrl-q`.
+    /// Attaches to a container, which need not be running yet. `keys` is the detach sequence, such as `ctrl-p,ctrl-q`.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn attach(
         &self,
         container: &str,
@@ -303,7 +303,7 @@ impl EngineClient {
         self.upgrade(Call::new(Method::POST, path)).await
     }
 
-    /// Sends a request whose connection becomes a raw stream.
+    /// Sends a request and upgrades the connection to a raw stream.
     async fn upgrade(&self, call: Call) -> Result<Attached, SdkError> {
         let call = call
             .header(header::CONNECTION, HeaderValue::from_static("Upgrade"))
@@ -320,10 +320,10 @@ impl EngineClient {
             .map_err(|error| self.transport.broken(error))
     }
 
-    /// Begins to wait; returns when the engine has taken notice of it.
+    /// Starts waiting for a container. Returns once the engine has registered the wait.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn wait(&self, container: &str, condition: WaitCondition) -> Result<PendingExit, SdkError> {
         let mut query = Query::new();
         query.pair(
@@ -342,10 +342,10 @@ impl EngineClient {
         })
     }
 
-    /// The events of the engine from now on.
+    /// Streams new engine events.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn events(&self, wanted: &[(String, String)]) -> Result<LineStream, SdkError> {
         let options = EventsOptions {
             filters: wanted.to_vec(),
@@ -354,10 +354,10 @@ impl EngineClient {
         self.events_of(&options).await
     }
 
-    /// The events of a time.
+    /// Streams engine events within a time range.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn events_of(&self, options: &EventsOptions) -> Result<LineStream, SdkError> {
         let mut query = Query::new();
         query.optional("filters", filters(&options.filters)?);
@@ -384,7 +384,8 @@ impl EngineClient {
             Ok(response) => self.transport.collect(response).await,
             Err(error) => Err(error),
         };
-        // An engine that has answered reads no further; an archive that could not be read is the reason for the rest.
+        // If the request failed, prefer an archive read error as the root cause. Otherwise do not await the
+        // upload: the engine stops reading once it has responded.
         if reply.is_err()
             && let Ok(Err(error)) = upload.await
         {
@@ -393,7 +394,7 @@ impl EngineClient {
         reply
     }
 
-    /// Sends a request whose body is an archive, and returns at the head of the answer.
+    /// Uploads an archive and returns as soon as the response headers arrive.
     async fn stream_archive<R>(&self, call: Call, archive: R) -> Result<Response<Incoming>, SdkError>
     where
         R: AsyncRead + Send + Unpin + 'static,
@@ -461,7 +462,7 @@ async fn upload<R: AsyncRead + Unpin>(
     }
 }
 
-/// Turns an answer that is no success into an error; 304 is "it was so already".
+/// Converts an unsuccessful response into an error. 304 (already in that state) counts as success.
 fn check_status(transport: &Transport, reply: &Answer) -> Result<(), SdkError> {
     if reply.status.is_success() || reply.status == StatusCode::NOT_MODIFIED {
         return Ok(());
@@ -489,7 +490,7 @@ fn to_json(document: &impl Serialize) -> Result<String, SdkError> {
     })
 }
 
-/// Filters in the shape that every daemon takes: values of one key in a list.
+/// Encodes filters as `{key: [values]}`, the format that all daemon versions accept.
 fn filters(wanted: &[(String, String)]) -> Result<Option<String>, SdkError> {
     let mut map = std::collections::BTreeMap::<&str, Vec<&str>>::new();
     for (key, value) in wanted {

@@ -1,4 +1,4 @@
-//! Where a server listens, as people write it: `http://host:port`, `https://host:port`, `host:port`, `tcp://host:port`, `unix:///path`.
+//! Parses server addresses: `http://host:port`, `https://host:port`, `host:port`, `tcp://host:port`, `unix:///path`.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -12,28 +12,28 @@ pub enum Endpoint {
         host: String,
         /// The port.
         port: u16,
-        /// Over TLS.
+        /// Whether to use TLS.
         tls: bool,
     },
     /// A unix socket.
     Unix(PathBuf),
 }
 
-/// Why a text is no endpoint.
+/// An error parsing an endpoint.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("endpoint {text:?}: {reason}")]
 pub struct EndpointError {
-    /// The text.
+    /// The invalid input.
     pub text: String,
-    /// What is wrong with it.
+    /// Why the input is invalid.
     pub reason: &'static str,
 }
 
 impl Endpoint {
-    /// Reads an endpoint; `default_port` stands in for a missing port.
+    /// Parses an endpoint, using `default_port` if it has no port.
     ///
     /// # Errors
-    /// A text that names no server.
+    /// If the string is not a valid endpoint.
     pub fn parse(text: &str, default_port: Option<u16>) -> Result<Self, EndpointError> {
         let invalid = |reason| EndpointError {
             text: text.to_owned(),
@@ -58,7 +58,7 @@ impl Endpoint {
         let tls = text.starts_with("https://");
         let rest = rest.strip_suffix('/').unwrap_or(rest);
         if rest.contains(['/', '?', '#', '@', ' ']) {
-            return Err(invalid("only a host and a port may stand there"));
+            return Err(invalid("only a host and a port are allowed"));
         }
         let (host, port) =
             split_port(rest).ok_or_else(|| invalid("the port is not a number from 1 to 65535"))?;
@@ -75,7 +75,7 @@ impl Endpoint {
         })
     }
 
-    /// What belongs into a `Host` header.
+    /// The value for the `Host` header.
     pub(crate) fn authority(&self) -> String {
         match self {
             Self::Tcp { host, port, .. } => format!("{host}:{port}"),
@@ -84,7 +84,7 @@ impl Endpoint {
     }
 }
 
-/// Host and port; brackets keep the colons of an IPv6 address away from the port's.
+/// Splits host and port, handling bracketed IPv6 addresses.
 fn split_port(text: &str) -> Option<(&str, Option<u16>)> {
     let after_address = text.rfind(']').unwrap_or(0);
     match text[after_address..].rfind(':') {
@@ -109,10 +109,10 @@ impl fmt::Display for Endpoint {
     }
 }
 
-/// Reads a list of endpoints, separated by commas.
+/// Parses a comma-separated list of endpoints.
 ///
 /// # Errors
-/// The first one that cannot be read, or a list without any.
+/// If an endpoint is invalid or the list is empty.
 pub fn parse_endpoints(list: &str, default_port: Option<u16>) -> Result<Vec<Endpoint>, EndpointError> {
     let found: Result<Vec<Endpoint>, EndpointError> = list
         .split(',')
@@ -152,8 +152,8 @@ mod tests {
             ("https://x:1/", "https://x:1"),
             ("https://x", "https://x:2379"),
             ("ftp://x:1", "the scheme must be http, https, tcp or unix"),
-            ("http://x:1/v2", "only a host and a port may stand there"),
-            ("http://u@x:1", "only a host and a port may stand there"),
+            ("http://x:1/v2", "only a host and a port are allowed"),
+            ("http://u@x:1", "only a host and a port are allowed"),
             ("x:99999", "the port is not a number from 1 to 65535"),
             ("x:0", "the port is not a number from 1 to 65535"),
             (":1", "the host is missing"),

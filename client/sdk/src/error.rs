@@ -1,109 +1,109 @@
-//! Why a request did not get the answer it was made for.
+//! The SDK's error type.
 
 use std::io;
 
 use crate::endpoints::{Endpoint, EndpointError};
 use crate::tls::{TlsFilesError, TlsProblem};
 
-/// Why a request failed. The text names the server and the thing.
+/// Why a request failed. The message names the server and the object involved.
 #[derive(Debug, thiserror::Error)]
 pub enum SdkError {
-    /// The address of a server cannot be read.
+    /// The server address is invalid.
     #[error(transparent)]
     Endpoint(#[from] EndpointError),
-    /// No connection was made: the request certainly did not arrive.
+    /// Connecting failed, so the request was never sent.
     #[error("cannot connect to {endpoint}")]
     Connect {
-        /// Where.
+        /// The server address.
         endpoint: Endpoint,
-        /// Why.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The two do not agree on TLS: the request was certainly not carried out.
+    /// The TLS handshake failed, so the request was not processed.
     #[error("no TLS with {endpoint}")]
     Tls {
-        /// Which server.
+        /// The server address.
         endpoint: Endpoint,
-        /// Why.
+        /// The underlying TLS error.
         source: TlsProblem,
     },
-    /// Certificates of the client cannot be used.
+    /// The client's certificate files cannot be loaded.
     #[error(transparent)]
     TlsFiles(#[from] TlsFilesError),
-    /// The server did not answer in time; whether it acted is unknown.
+    /// The request timed out; it may or may not have been processed.
     #[error("{endpoint} did not answer within {seconds} s")]
     TimedOut {
-        /// Which server.
+        /// The server address.
         endpoint: Endpoint,
-        /// How long it was waited for.
+        /// The timeout, in seconds.
         seconds: u64,
     },
-    /// The connection broke or carried no HTTP; whether the server acted is unknown.
+    /// The connection broke or the response was not HTTP; the request may or may not have been processed.
     #[error("the connection to {endpoint} broke")]
     Broken {
-        /// Which server.
+        /// The server address.
         endpoint: Endpoint,
-        /// How.
+        /// The underlying error.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// Nobody of the list answers; the texts say why, one for each.
+    /// All endpoints failed. Holds one error message per endpoint.
     #[error("no store endpoint answers: {}", .0.join("; "))]
     NoEndpoint(Vec<String>),
-    /// The store refused, in the words and numbers of the keys API.
+    /// The store returned a v2 keys API error.
     #[error("{code}: {message} ({cause}) [{index}]")]
     Store {
         /// The HTTP status.
         status: u16,
-        /// The number of the error.
+        /// The etcd error code.
         code: u16,
-        /// What it means.
+        /// The error message.
         message: String,
-        /// The key, as a rule.
+        /// Usually the affected key.
         cause: String,
         /// The store's index.
         index: u64,
     },
-    /// The engine refused, in its own words.
+    /// The engine returned an error.
     #[error("{message}")]
     Engine {
         /// The HTTP status.
         status: u16,
-        /// What it says.
+        /// The engine's error message.
         message: String,
     },
-    /// An answer that the API does not know.
+    /// The response is not valid for this API.
     #[error("{endpoint} answered with status {status} and no document of the API: {text:?}")]
     Unexpected {
-        /// Which server.
+        /// The server address.
         endpoint: Endpoint,
         /// The HTTP status.
         status: u16,
         /// The beginning of the body.
         text: String,
     },
-    /// An answer that is longer than any of the API's.
-    #[error("the answer of {endpoint} is longer than {limit} bytes")]
+    /// The response exceeds the size limit.
+    #[error("the response from {endpoint} is longer than {limit} bytes")]
     TooLong {
-        /// Which server.
+        /// The server address.
         endpoint: Endpoint,
-        /// The limit.
+        /// The size limit in bytes.
         limit: usize,
     },
-    /// Something cannot be written into a request.
+    /// A value cannot be encoded in a request.
     #[error("{what} cannot be sent in a request: {text:?}")]
     Unsendable {
-        /// What.
+        /// The kind of value.
         what: &'static str,
-        /// Its text.
+        /// The offending value or the encoding error.
         text: String,
     },
-    /// What is to be sent cannot be read.
-    #[error("reading what is to be sent failed")]
+    /// The request body could not be read from its source.
+    #[error("cannot read the data to upload")]
     Input(#[source] io::Error),
 }
 
 impl SdkError {
-    /// Whether the server was not reached at all, or not to the end of an answer.
+    /// Whether the server was unreachable or the connection failed before the response was complete.
     #[must_use]
     pub fn is_connection(&self) -> bool {
         match self {
@@ -123,7 +123,7 @@ impl SdkError {
         }
     }
 
-    /// The error number of the keys API, if the store gave one.
+    /// The v2 keys API error code, if the store returned one.
     #[must_use]
     pub fn store_code(&self) -> Option<u16> {
         if let Self::Store { code, .. } = self {
@@ -133,15 +133,15 @@ impl SdkError {
         }
     }
 
-    /// Whether the store refused for good: it works, and the same request would be refused again.
+    /// Whether a healthy store rejected the request, so that retrying would not help.
     #[must_use]
     pub fn is_store_refusal(&self) -> bool {
         matches!(self, Self::Store { status, .. } if *status < 500)
     }
 
-    /// Whether the same request may work later, because the server is not there or cannot serve yet. Logins, certificates and
-    /// requests that were refused will be refused again. [`SdkError::NoEndpoint`] has only texts and counts as passing: ask
-    /// [`crate::Failures::may_pass`] where that matters.
+    /// Whether the error is transient: the server is unreachable or not ready. Authentication errors,
+    /// certificate errors and rejected requests are permanent. [`SdkError::NoEndpoint`] holds only strings
+    /// and always counts as transient; use [`crate::Failures::may_pass`] for an exact result.
     #[must_use]
     pub fn may_pass(&self) -> bool {
         match self {
@@ -158,7 +158,7 @@ impl SdkError {
         }
     }
 
-    /// The status of the engine's refusal.
+    /// The HTTP status of an engine error.
     #[must_use]
     pub fn engine_status(&self) -> Option<u16> {
         if let Self::Engine { status, .. } = self {
@@ -168,7 +168,7 @@ impl SdkError {
         }
     }
 
-    /// The text with those of all sources, for a list or a log line.
+    /// The error message followed by those of all its sources, on one line.
     #[must_use]
     pub fn chain(&self) -> String {
         berth_wire::failure::chain(self)

@@ -1,4 +1,4 @@
-//! The keys API: get, set, delete and watch against a list of members, with fail-over between them.
+//! etcd v2 keys API client: get, set, delete and watch, with failover between members.
 
 mod auth;
 mod backup;
@@ -30,14 +30,14 @@ pub use members::MembersError;
 pub use stream::EventStream;
 pub use v3::{V3Error, V3Stream};
 
-/// Longest wait for the head of an answer. A member answers or gives up within its own limit of about 5 s for a write
-/// without a quorum; the head of a watch comes at once.
+/// Timeout for response headers. A member gives up on a write without quorum after about 5 s, and sends a
+/// watch's headers immediately.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The port of an endpoint that names none.
+/// Port used when an endpoint has none.
 const DEFAULT_PORT: u16 = 2379;
 
-/// What stands in a path as it is: keys keep their slashes.
+/// Characters to percent-encode in a key path. Slashes are kept.
 const PATH_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'/')
     .remove(b'-')
@@ -45,7 +45,7 @@ const PATH_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'.')
     .remove(b'~');
 
-/// What stands in a query or a form as it is.
+/// Characters to percent-encode in a query string or form.
 const FORM_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'_')
@@ -55,66 +55,66 @@ const FORM_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC
 const FORM_TYPE: &str = "application/x-www-form-urlencoded";
 const JSON_TYPE: &str = "application/json";
 
-/// How to read.
+/// Options for reading a key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct GetOptions {
-    /// All levels below a directory instead of one.
+    /// List a directory recursively.
     pub recursive: bool,
-    /// Through the log: the answer is not older than the request.
+    /// Use a linearizable quorum read.
     pub quorum: bool,
 }
 
-/// How to write.
+/// Options for writing a key.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SetOptions {
-    /// Seconds until the key goes.
+    /// Seconds until the key expires.
     pub ttl: Option<u64>,
-    /// A directory; there is no value then.
+    /// Create a directory; the value is ignored.
     pub dir: bool,
-    /// Only when the key is there (true) or is not (false).
+    /// Require that the key exists (true) or does not exist (false).
     pub prev_exist: Option<bool>,
-    /// Only over this value.
+    /// Write only if the current value matches.
     pub prev_value: Option<String>,
-    /// Only over this `modifiedIndex`.
+    /// Write only if the current `modifiedIndex` matches.
     pub prev_index: Option<u64>,
-    /// A new TTL for the value that is there, which wakes no watcher.
+    /// Update only the TTL, without notifying watchers.
     pub refresh: bool,
 }
 
-/// How to delete.
+/// Options for deleting a key.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DeleteOptions {
-    /// Also an empty directory.
+    /// Allow deleting an empty directory.
     pub dir: bool,
-    /// A directory with everything in it.
+    /// Delete a directory and its contents.
     pub recursive: bool,
-    /// Only this value.
+    /// Delete only if the current value matches.
     pub prev_value: Option<String>,
-    /// Only this `modifiedIndex`.
+    /// Delete only if the current `modifiedIndex` matches.
     pub prev_index: Option<u64>,
 }
 
-/// What to watch.
+/// Options for watching a key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct WatchOptions {
-    /// Everything below the key too.
+    /// Also watch all keys under the key.
     pub recursive: bool,
-    /// The first index of interest; `None` is from now on.
+    /// The index to watch from; `None` starts at the current index.
     pub wait_index: Option<u64>,
 }
 
-/// The answer of the keys API.
+/// A v2 keys API response.
 #[derive(Debug, Clone, PartialEq)]
 pub struct KeyAnswer {
-    /// What happened, or what is there.
+    /// The action and the affected node.
     pub event: Event,
     /// The store's index (`X-Etcd-Index`).
     pub index: u64,
-    /// The document as the store wrote it.
+    /// The raw JSON response body.
     pub document: String,
 }
 
-/// Is shown every request before it leaves: its method, its URL and its form.
+/// Callback invoked before each request with its method, URL and form body.
 #[derive(Clone)]
 struct Observer(Arc<ObserverFn>);
 
@@ -126,21 +126,21 @@ impl fmt::Debug for Observer {
     }
 }
 
-/// A client of a store.
+/// A client for an etcd-compatible store.
 #[derive(Debug, Clone)]
 pub struct EtcdClient {
     members: Arc<Vec<Transport>>,
-    /// The member that answered last is asked first.
+    /// Index of the member that responded last, which is tried first.
     preferred: Arc<AtomicUsize>,
     limit: Duration,
     authorization: Option<HeaderValue>,
-    /// One more header of every request.
+    /// An extra header added to every request.
     extra_header: Option<(HeaderName, Arc<RwLock<HeaderValue>>)>,
     tls: Option<ClientTls>,
     observer: Option<Observer>,
 }
 
-/// A request on its way.
+/// A request, independent of the member it is sent to.
 struct OutgoingRequest<'a> {
     method: &'a Method,
     path: &'a str,
@@ -148,18 +148,18 @@ struct OutgoingRequest<'a> {
 }
 
 impl EtcdClient {
-    /// A client of the members in a list separated by commas.
+    /// Creates a client from a comma-separated list of member addresses.
     ///
     /// # Errors
-    /// The first address that cannot be read.
+    /// If an address is invalid.
     pub fn from_list(list: &str) -> Result<Self, EndpointError> {
         Self::new(parse_endpoints(list, Some(DEFAULT_PORT))?)
     }
 
-    /// A client of these members.
+    /// Creates a client for these members.
     ///
     /// # Errors
-    /// An empty list.
+    /// If the endpoint list is empty.
     pub fn new(endpoints: Vec<Endpoint>) -> Result<Self, EndpointError> {
         if endpoints.is_empty() {
             return Err(EndpointError {
@@ -178,10 +178,10 @@ impl EtcdClient {
         })
     }
 
-    /// The same for other members.
+    /// Returns a client with the same settings for different members.
     ///
     /// # Errors
-    /// An empty list.
+    /// If the endpoint list is empty.
     pub fn with_members(&self, endpoints: Vec<Endpoint>) -> Result<Self, EndpointError> {
         let fresh = Self::new(endpoints)?.with_tls(self.tls.clone());
         Ok(Self {
@@ -191,7 +191,7 @@ impl EtcdClient {
         })
     }
 
-    /// The same with these certificates, for members whose URLs are `https`.
+    /// Sets the certificates to use for `https` members.
     #[must_use]
     pub fn with_tls(mut self, tls: Option<ClientTls>) -> Self {
         let members = self.members.iter().cloned();
@@ -200,16 +200,16 @@ impl EtcdClient {
         self
     }
 
-    /// The same with a user's name and password on every request (HTTP Basic).
+    /// Sends HTTP Basic credentials with every request.
     #[must_use]
     pub fn with_user(mut self, name: &str, password: &str) -> Self {
         let credentials = format!("Basic {}", call::base64(format!("{name}:{password}").as_bytes()));
-        // Letters, digits and `+/=` only: always a header.
+        // Base64 is always a valid header value.
         self.authorization = HeaderValue::from_str(&credentials).ok();
         self
     }
 
-    /// The same with one more header on every request.
+    /// Adds a header to every request.
     #[must_use]
     pub fn with_header(self, name: HeaderName, value: HeaderValue) -> Self {
         self.with_shared_header(name, Arc::new(RwLock::new(value)))
@@ -222,7 +222,7 @@ impl EtcdClient {
         self
     }
 
-    /// The same, showing every request to `observer` before it leaves: its method, its URL and its form.
+    /// Calls `observer` before each request with its method, URL and form body.
     #[must_use]
     pub fn with_observer(
         mut self,
@@ -232,14 +232,14 @@ impl EtcdClient {
         self
     }
 
-    /// The same, using each connection again for the next request, for those who send many.
+    /// Enables connection reuse, for callers that send many requests.
     #[must_use]
     pub fn keeping_connections(self) -> Self {
         self.keeping_connections_for(DEFAULT_IDLE_TIMEOUT)
     }
 
-    /// The same for those who send a request now and then. `rest` has to be well below the time after which the members close an
-    /// idle connection, which is a minute for Berth's.
+    /// Enables connection reuse with a custom idle timeout, for infrequent requests. `idle_timeout` must be
+    /// well below the members' own, which is one minute for Berth.
     #[must_use]
     pub fn keeping_connections_for(mut self, idle_timeout: Duration) -> Self {
         let members = self.members.iter().cloned();
@@ -251,7 +251,7 @@ impl EtcdClient {
         self
     }
 
-    /// The same with another limit on the wait for an answer.
+    /// Sets the response timeout.
     #[must_use]
     pub fn with_limit(mut self, limit: Duration) -> Self {
         self.limit = limit;
@@ -266,7 +266,7 @@ impl EtcdClient {
     /// Reads a key or lists a directory, sorted.
     ///
     /// # Errors
-    /// What the store refuses, or no member that answers.
+    /// If the store rejects the request or no member responds.
     pub async fn get(&self, key: &str, options: GetOptions) -> Result<KeyAnswer, SdkError> {
         let mut query = Query::new();
         query.flag("quorum", options.quorum);
@@ -278,8 +278,9 @@ impl EtcdClient {
     /// Writes a key.
     ///
     /// # Errors
-    /// What the store refuses, or no member that answers. Unless it is [`SdkError::Store`] with a status below 500 or
-    /// [`SdkError::NoEndpoint`] of refused connections, whether the key was written is unknown.
+    /// If the store rejects the request or no member responds. The write may still have been applied, except
+    /// after [`SdkError::Store`] with a status below 500 or [`SdkError::NoEndpoint`] due to refused
+    /// connections.
     pub async fn set(&self, key: &str, value: &str, options: &SetOptions) -> Result<KeyAnswer, SdkError> {
         let mut query = Query::new();
         query.flag("dir", options.dir);
@@ -298,7 +299,7 @@ impl EtcdClient {
     /// Deletes a key or a directory.
     ///
     /// # Errors
-    /// As [`EtcdClient::set`].
+    /// Same errors as [`EtcdClient::set`].
     pub async fn delete(&self, key: &str, options: &DeleteOptions) -> Result<KeyAnswer, SdkError> {
         let mut query = Query::new();
         query.flag("dir", options.dir);
@@ -308,10 +309,10 @@ impl EtcdClient {
         self.keys(Method::DELETE, key, &query, None).await
     }
 
-    /// Waits for the next event of a key. The next index to wait for is that of the event's node plus one.
+    /// Waits for the next event on a key. To continue, watch from the event's `modifiedIndex` plus one.
     ///
     /// # Errors
-    /// As [`EtcdClient::get`]; a history that was cleared is error 401.
+    /// Same errors as [`EtcdClient::get`]; etcd error 401 if the index is no longer in the event history.
     pub async fn watch(&self, key: &str, options: WatchOptions) -> Result<KeyAnswer, SdkError> {
         let mut query = Query::new();
         query.flag("recursive", options.recursive);
@@ -321,26 +322,27 @@ impl EtcdClient {
             let reply = self
                 .exchange(&Method::GET, &path("/v2/keys", key, &query), None)
                 .await?;
-            // A server that ends a wait without an event wants to be asked again.
+            // An empty response means that the server closed the long poll without an event, so retry.
             if !(reply.status.is_success() && reply.body.is_empty()) {
                 return self.parse_key_response(&reply);
             }
         }
     }
 
-    /// The versions of the first member that answers.
+    /// Version information from the first member that responds.
     ///
     /// # Errors
-    /// No member that answers.
+    /// If no member responds.
     pub async fn version(&self) -> Result<Version, SdkError> {
         let reply = self.exchange(&Method::GET, "/version", None).await?;
         serde_json::from_slice(&reply.body).map_err(|_| self.unexpected(&reply))
     }
 
-    /// A request in one's own words: `path` with its query, `form` as the body. The answer comes whatever its status.
+    /// Sends a raw request: `path` includes the query, and `form` is the body. Returns the response
+    /// regardless of status.
     ///
     /// # Errors
-    /// No member that answers.
+    /// If no member responds.
     pub async fn raw(&self, method: Method, path: &str, form: Option<String>) -> Result<Answer, SdkError> {
         self.exchange(&method, path, form).await
     }
@@ -371,7 +373,7 @@ impl EtcdClient {
         })
     }
 
-    /// What an answer that is no success says.
+    /// Converts an unsuccessful response into an error.
     fn parse_error(&self, reply: &Answer) -> SdkError {
         match serde_json::from_slice::<ErrorBody>(&reply.body) {
             Ok(error) => SdkError::Store {
@@ -385,7 +387,7 @@ impl EtcdClient {
         }
     }
 
-    /// The error for an answer that the API does not know.
+    /// Builds the error for a response that is not valid for the API.
     fn unexpected(&self, reply: &Answer) -> SdkError {
         self.member(self.preferred.load(Ordering::Relaxed))
             .unexpected(reply)
@@ -406,10 +408,10 @@ impl EtcdClient {
             .map_err(Failures::into_error)
     }
 
-    /// Asks one member after the other, beginning with the one that answered last.
+    /// Tries each member in order, starting with the one that responded last.
     ///
-    /// A read goes on to the next member after every failure. A write goes on only where no connection was made:
-    /// anything later may have been carried out, and a second try could do it twice.
+    /// Reads fail over after any failure. Writes fail over only if no connection was established, since
+    /// otherwise a retry could apply them twice.
     async fn send_with_failover(&self, outgoing: &OutgoingRequest<'_>) -> Result<Answer, Failures> {
         let first = self.preferred.load(Ordering::Relaxed);
         let read = outgoing.method.is_safe();
@@ -425,14 +427,14 @@ impl EtcdClient {
                 }
                 Err(error) => error,
             };
-            // Of a read that was answered, the only error is a member without a leader.
+            // For a read that got a response, the only possible error here is a member without a leader.
             let try_next = matches!(error, SdkError::Connect { .. } | SdkError::Tls { .. })
                 || read && (error.is_connection() || matches!(error, SdkError::Unexpected { .. }));
             let is_unresponsive = error.is_connection();
             failures.push(error);
             if !try_next {
                 if is_unresponsive {
-                    // It may take connections and hang: the next request begins with another one.
+                    // The member may accept connections but hang, so start the next request with another member.
                     let next = (at + 1) % self.members.len();
                     self.preferred.store(next, Ordering::Relaxed);
                 }
@@ -464,7 +466,7 @@ impl EtcdClient {
     }
 }
 
-/// The statuses of a member that is there but cannot serve now; another one may.
+/// Whether the status means that the member is up but cannot serve, so another should be tried.
 fn no_leader(status: StatusCode) -> bool {
     matches!(
         status,
@@ -472,13 +474,13 @@ fn no_leader(status: StatusCode) -> bool {
     )
 }
 
-/// The path of a key or of another name below `prefix`, escaped.
+/// The percent-encoded URL path of a key or other name under `prefix`.
 #[must_use]
 pub fn key_path(prefix: &str, key: &str) -> String {
     path(prefix, key, &Query::new())
 }
 
-/// Names and values as the query of a path, or as a form.
+/// URL-encodes name-value pairs as a query string or form body.
 #[must_use]
 pub fn query_of(pairs: &[(&str, &str)]) -> String {
     let mut query = Query::new();
@@ -524,7 +526,7 @@ impl Query {
         self.text.extend(utf8_percent_encode(value, FORM_ENCODE_SET));
     }
 
-    /// Only when it is set: the defaults of the APIs are false.
+    /// Adds the flag only if true, since the APIs default to false.
     pub(crate) fn flag(&mut self, name: &str, value: bool) {
         if value {
             self.pair(name, "true");
@@ -537,7 +539,7 @@ impl Query {
         }
     }
 
-    /// A path with this query.
+    /// Appends this query string to a path.
     pub(crate) fn append_to(&self, path: &str) -> String {
         if self.text.is_empty() {
             path.to_owned()

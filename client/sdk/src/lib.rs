@@ -1,7 +1,7 @@
 //! Clients for the keys API and the Engine API, over TCP and unix sockets.
 //!
-//! [`EtcdClient`] speaks to a list of store members, [`EngineClient`] to one engine. Both stand on [`Transport`],
-//! which makes a fresh connection for every request.
+//! [`EtcdClient`] talks to a list of store members, [`EngineClient`] to one engine. Both use [`Transport`],
+//! which by default opens a new connection per request.
 #![forbid(unsafe_code)]
 
 mod console;

@@ -1,4 +1,4 @@
-//! Files at this end as tar archives. A thread packs and unpacks: both may block.
+//! Packs and unpacks local files as tar archives, on a blocking thread.
 
 use std::fs;
 use std::io::{self, Write};
@@ -20,10 +20,10 @@ pub struct Packing {
 }
 
 impl Packing {
-    /// Packs the file or directory at `path` under `name`; `.` stands for a directory's contents. Links stay links.
+    /// Packs the file or directory at `path` under `name`; `.` means a directory's contents. Symlinks are not followed.
     ///
     /// # Errors
-    /// What the system says; what happens later is told at the end.
+    /// If the socket pair cannot be created. Later errors are returned by the packing task.
     pub fn begin(path: PathBuf, name: String) -> io::Result<Self> {
         let (ours, theirs) = Pipe::pair()?;
         ours.set_nonblocking(true)?;
@@ -32,7 +32,7 @@ impl Packing {
         Ok(Self { reader, packed })
     }
 
-    /// The archive's bytes, and what to ask at the end for whether they were all.
+    /// The archive's byte stream, and the task to await to check that packing succeeded.
     #[must_use]
     pub fn parts(self) -> (UnixStream, JoinHandle<io::Result<()>>) {
         (self.reader, self.packed)
@@ -50,22 +50,22 @@ fn pack(path: &Path, name: &str, out: impl Write) -> io::Result<()> {
     builder.into_inner()?.flush()
 }
 
-/// How an archive becomes files.
+/// Options for extracting an archive.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unpack {
-    /// The directory that the archive's names stand in.
+    /// The destination directory.
     pub into: PathBuf,
-    /// The name in the archive, and the one that it gets here instead.
+    /// Renames an entry on extraction: (name in the archive, local name).
     pub rename: Option<(String, String)>,
-    /// Whether owners are set, too.
+    /// Whether to preserve file ownership.
     pub owners: bool,
 }
 
 impl Unpack {
-    /// Unpacks an archive. No name and no link in it leads out of the directory.
+    /// Extracts an archive. Paths and links in it cannot write outside the destination directory.
     ///
     /// # Errors
-    /// An archive that breaks off, or what the system says.
+    /// If the archive is truncated or an I/O error occurs.
     pub async fn run(self, mut archive: ArchiveStream) -> io::Result<()> {
         let (ours, theirs) = Pipe::pair()?;
         ours.set_nonblocking(true)?;
@@ -79,7 +79,7 @@ impl Unpack {
         };
         let sent = sent.await;
         drop(writer);
-        // Where unpacking stopped, writing to it failed, too; its reason is the better one.
+        // A failed extraction also makes the write fail, so report the extraction error first.
         unpacked.await.map_err(io::Error::other)??;
         sent
     }
@@ -91,7 +91,7 @@ impl Unpack {
         let Some((name, wanted)) = &self.rename else {
             return archive.unpack(&self.into);
         };
-        // Unpacked beside its place, then moved there at once.
+        // Extract into a temporary directory next to the target, then rename atomically.
         let temp_dir = self.into.join(format!(".{wanted}.{}", std::process::id()));
         fs::create_dir(&temp_dir)?;
         let target = self.into.join(wanted);

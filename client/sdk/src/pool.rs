@@ -1,5 +1,5 @@
-//! Connections that stay open between requests, for a client that sends many: a new one for each leaves its port waiting for a
-//! minute, and a host has some 28,000 ports.
+//! Keep-alive connection pool for busy clients. Without it, each request leaves a port in `TIME_WAIT` for a
+//! minute, and a host has only about 28,000 ephemeral ports.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -8,14 +8,14 @@ use hyper::client::conn::http1::SendRequest;
 
 use crate::transport::Body;
 
-/// Longest rest of a connection to any server. Servers close those that rest for much longer, and a request that crosses such an
-/// end on its way would have an unknown fate.
+/// Default idle timeout, well below that of any server. A request that races with the server closing the
+/// connection has an unknown outcome.
 pub(crate) const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Connections that rest at a time; further ones are closed after their request.
+/// Maximum idle connections. Further ones are closed after use.
 const MAX_IDLE_CONNECTIONS: usize = 64;
 
-/// The connections of one endpoint that rest, the last used one last.
+/// Idle connections to one endpoint, most recently used last.
 #[derive(Debug, Clone)]
 pub(crate) struct ConnectionPool {
     idle: Arc<Mutex<Vec<IdleConnection>>>,
@@ -36,18 +36,18 @@ impl ConnectionPool {
         }
     }
 
-    /// A connection that takes a request; none if there has to be a new one.
+    /// Takes a usable idle connection; `None` if a new one is needed.
     pub(crate) async fn take(&self) -> Option<SendRequest<Body>> {
         loop {
             let mut idle = self.pop()?;
-            // It has ended, or its server wants no more requests on it.
+            // Skip connections that are closed or no longer accept requests.
             if idle.connection.ready().await.is_ok() {
                 return Some(idle.connection);
             }
         }
     }
 
-    /// Lets a connection rest whose answer has been read whole.
+    /// Returns a connection to the pool after its response has been fully read.
     pub(crate) fn put(&self, connection: SendRequest<Body>) {
         let mut connections = self.connections();
         if connections.len() < MAX_IDLE_CONNECTIONS && !connection.is_closed() {
@@ -58,7 +58,7 @@ impl ConnectionPool {
         }
     }
 
-    /// Closes all that rest: after one has failed, each of the others would cost a request its time.
+    /// Closes all idle connections. After one fails, each of the others could make another request time out.
     pub(crate) fn clear(&self) {
         self.connections().clear();
     }

@@ -1,4 +1,4 @@
-//! Answers that go on: frames of container output, JSON lines, and the raw stream of an attach.
+//! Streaming responses: container output frames, JSON lines, and attached raw streams.
 
 use std::io;
 use std::pin::Pin;
@@ -13,13 +13,13 @@ use hyper_util::rt::TokioIo;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncReadExt, AsyncWrite, ReadHalf, WriteHalf};
 
-/// What is read at a time from an attached stream.
+/// Read buffer size for an attached stream.
 const READ_SIZE: usize = 32 * 1024;
 
-/// Longest line of a JSON stream; a longer one is a broken stream.
+/// Maximum line length in a JSON stream; a longer line is an error.
 const MAX_LINE_BYTES: usize = 4 * 1024 * 1024;
 
-/// The pieces of an answer's body.
+/// Reads a response body chunk by chunk.
 #[derive(Debug)]
 struct BodyChunks {
     body: Incoming,
@@ -31,7 +31,7 @@ impl BodyChunks {
             match self.body.frame().await {
                 None => return Ok(None),
                 Some(Err(error)) => return Err(io::Error::other(error)),
-                // Trailers carry nothing here.
+                // Ignore trailers.
                 Some(Ok(frame)) => {
                     if let Ok(data) = frame.into_data() {
                         return Ok(Some(data));
@@ -42,7 +42,7 @@ impl BodyChunks {
     }
 }
 
-/// A tar archive that is coming in.
+/// A tar archive being downloaded.
 #[derive(Debug)]
 pub struct ArchiveStream {
     chunks: BodyChunks,
@@ -60,13 +60,13 @@ impl ArchiveStream {
     /// The next bytes; `None` at the end.
     ///
     /// # Errors
-    /// A broken connection: an archive that could not be finished ends so, too.
+    /// If the connection breaks, which is also how the engine signals an incomplete archive.
     pub async fn next(&mut self) -> io::Result<Option<Bytes>> {
         self.chunks.next().await
     }
 }
 
-/// What is read is all of standard output: a terminal's output has no frames.
+/// Wraps raw bytes as a stdout frame, since TTY output is not multiplexed.
 fn unframed(bytes: &[u8]) -> Frame {
     Frame {
         stream: Stream::Stdout,
@@ -74,7 +74,7 @@ fn unframed(bytes: &[u8]) -> Frame {
     }
 }
 
-/// Output of a container, cut into frames.
+/// Container output, demultiplexed into stdout and stderr frames.
 #[derive(Debug)]
 pub struct FrameStream {
     chunks: BodyChunks,
@@ -93,7 +93,7 @@ impl FrameStream {
         }
     }
 
-    /// For a container with a terminal: its output comes as it is.
+    /// Disables demultiplexing, for a container with a TTY.
     #[must_use]
     pub fn raw(self, raw: bool) -> Self {
         Self { raw, ..self }
@@ -102,7 +102,7 @@ impl FrameStream {
     /// The next frame; `None` at the end.
     ///
     /// # Errors
-    /// A broken connection, an end inside a frame, or bytes that are no frames.
+    /// If the connection breaks, or a frame is truncated or invalid.
     pub async fn next(&mut self) -> io::Result<Option<Frame>> {
         loop {
             if let Some(frame) = self.decoder.next_frame().map_err(io::Error::other)? {
@@ -117,7 +117,7 @@ impl FrameStream {
     }
 }
 
-/// JSON documents, one on each line.
+/// A stream of newline-delimited JSON.
 #[derive(Debug)]
 pub struct LineStream {
     chunks: BodyChunks,
@@ -136,7 +136,7 @@ impl LineStream {
         }
     }
 
-    /// The same with another limit on the bytes of a line.
+    /// Sets the maximum line length in bytes.
     pub(crate) fn with_max_line_bytes(self, max_line_bytes: usize) -> Self {
         Self {
             max_line_bytes,
@@ -144,10 +144,10 @@ impl LineStream {
         }
     }
 
-    /// The next line without its end; `None` at the end of the stream. Empty lines are left out.
+    /// The next non-empty line, without its newline; `None` at the end of the stream.
     ///
     /// # Errors
-    /// A broken connection or a line without an end.
+    /// If the connection breaks or a line exceeds the size limit.
     pub async fn next_line(&mut self) -> io::Result<Option<String>> {
         loop {
             if let Some(end) = self.buffer.iter().position(|byte| *byte == b'\n') {
@@ -176,10 +176,10 @@ impl LineStream {
         }
     }
 
-    /// The next document; `None` at the end of the stream.
+    /// The next JSON value; `None` at the end of the stream.
     ///
     /// # Errors
-    /// As [`LineStream::next_line`], or a line that is no such document.
+    /// Same errors as [`LineStream::next_line`], or if the line cannot be deserialized.
     pub async fn next<T: DeserializeOwned>(&mut self) -> io::Result<Option<T>> {
         match self.next_line().await? {
             None => Ok(None),
@@ -188,7 +188,7 @@ impl LineStream {
     }
 }
 
-/// The input side of an attached container. Its shutdown is the end of the input.
+/// Stdin of an attached container. Shutting it down sends EOF.
 pub type AttachedInput = Pin<Box<dyn AsyncWrite + Send>>;
 
 /// A container's input and output on one connection.
@@ -216,23 +216,23 @@ impl Attached {
         }
     }
 
-    /// For a process with a terminal: its output comes as it is.
+    /// Disables demultiplexing, for a process with a TTY.
     #[must_use]
     pub fn raw(self, raw: bool) -> Self {
         Self { raw, ..self }
     }
 
-    /// Takes the input side; it can be taken once. Keep it as long as the output is read: when both are gone, the
-    /// connection is.
+    /// Takes the stdin half; returns `None` on later calls. Keep it while reading output: the connection
+    /// closes once both halves are dropped.
     #[must_use]
     pub fn take_input(&mut self) -> Option<AttachedInput> {
         self.input.take().map(|input| Box::pin(input) as AttachedInput)
     }
 
-    /// The next frame of output; `None` when the container has ended and everything was read.
+    /// The next output frame; `None` once the container has exited and all output is read.
     ///
     /// # Errors
-    /// A broken connection, an end inside a frame, or bytes that are no frames.
+    /// If the connection breaks, or a frame is truncated or invalid.
     pub async fn next(&mut self) -> io::Result<Option<Frame>> {
         let mut buffer = vec![0; READ_SIZE];
         loop {

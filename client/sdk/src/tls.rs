@@ -1,4 +1,4 @@
-//! TLS of a client: which authorities are believed, which certificate is shown, and failures in words.
+//! Client-side TLS: trusted CAs, the client certificate, and readable error messages.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -18,31 +18,31 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// Longest handshake. A server that is there needs milliseconds.
+/// TLS handshake timeout. A healthy server needs only milliseconds.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The files for TLS, all in PEM.
+/// Paths of the client's TLS files, all in PEM format.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// The authorities that are believed; without it those of the system.
+    /// The trusted CA certificates; defaults to the system's.
     pub ca: Option<PathBuf>,
-    /// The certificate that is shown, if the server asks for one.
+    /// The client certificate, sent if the server requests one.
     pub cert: Option<PathBuf>,
-    /// Its private key.
+    /// The client certificate's private key.
     pub key: Option<PathBuf>,
-    /// Whatever the server shows is taken. Anybody in between can read and change everything.
+    /// Skip server certificate verification. This allows man-in-the-middle attacks.
     pub insecure: bool,
 }
 
 impl TlsFiles {
-    /// Whether nothing was said.
+    /// Whether no TLS option is set.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 }
 
-/// Why files cannot be used.
+/// Why the TLS files cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsFilesError {
     /// A certificate without its key, or a key without its certificate.
@@ -51,31 +51,31 @@ pub enum TlsFilesError {
     /// A file cannot be read.
     #[error("cannot read {}", path.display())]
     Read {
-        /// The file.
+        /// The file path.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// A file does not hold what it should.
+    /// A file does not contain the expected PEM item.
     #[error("{} holds no {what} in PEM form", path.display())]
     Empty {
-        /// The file.
+        /// The file path.
         path: PathBuf,
-        /// What it should hold.
+        /// The expected kind of PEM item.
         what: &'static str,
     },
-    /// What a file holds cannot be used, or does not go with the other file.
+    /// A file's contents are invalid, or the certificate and key do not match.
     #[error("{} cannot be used", path.display())]
     Unusable {
-        /// The file.
+        /// The file path.
         path: PathBuf,
-        /// Why.
+        /// The underlying rustls error.
         source: Error,
     },
-    /// The system has no list of authorities.
+    /// No system CA bundle was found.
     #[error("this system has no list of trusted authorities: name a file")]
     NoAuthorities,
-    /// The library refuses its own versions.
+    /// rustls rejected the configured protocol versions.
     #[error("TLS cannot be set up")]
     Setup(#[source] Error),
 }
@@ -102,57 +102,58 @@ impl From<TlsIdentityError> for TlsFilesError {
     }
 }
 
-/// What was wrong between a client and a server.
+/// Why a TLS connection to a server failed.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsProblem {
-    /// Of nobody who is believed.
+    /// The server certificate is not signed by a trusted CA.
     #[error("its certificate is signed by no trusted authority")]
     UnknownAuthority,
-    /// Too late.
+    /// The server certificate or its CA has expired.
     #[error("its certificate has expired, or that of its authority")]
     Expired,
-    /// Too early.
+    /// The server certificate is not valid yet.
     #[error("its certificate is not valid yet")]
     NotYetValid,
-    /// For other names.
+    /// The server certificate does not match the hostname.
     #[error("its certificate is not for {host:?}, but for {names}")]
     OtherName {
-        /// The host that was called.
+        /// The hostname that the client connected to.
         host: String,
-        /// The names that the certificate is for.
+        /// The names in the certificate.
         names: String,
     },
-    /// For another use.
+    /// The certificate's key usage does not allow server authentication.
     #[error("its certificate is not for servers")]
     WrongUse,
-    /// It was something else than TLS that came.
+    /// The server's response was not TLS.
     #[error("it does not speak TLS; perhaps its URL is http://")]
     Plain,
-    /// It wants a certificate and got none.
+    /// The server requires a client certificate, and none was sent.
     #[error("it demands a client certificate")]
     Demanded,
-    /// It does not take what it was shown.
+    /// The server rejected the client certificate.
     #[error("it refuses the client certificate ({0})")]
     Refused(&'static str),
-    /// No version in common.
+    /// Client and server have no TLS version in common.
     #[error("it speaks neither TLS 1.2 nor 1.3")]
     Version,
-    /// The handshake took too long.
+    /// The handshake timed out.
     #[error("it did not finish the handshake in time")]
     Slow,
-    /// The host is neither a name nor an address.
+    /// The host is not a valid DNS name or IP address.
     #[error("{0:?} is no host that a certificate could be for")]
     Host(String),
-    /// There is nothing to know a server by.
+    /// No trusted CAs could be loaded to verify the server.
     #[error("no authority is trusted")]
     Files(#[source] Arc<TlsFilesError>),
-    /// Something else.
+    /// Any other handshake error.
     #[error("the handshake failed")]
     Other(#[source] io::Error),
 }
 
 impl TlsProblem {
-    /// Whether only the connection failed, as it does when a server ends or begins, and no certificate.
+    /// Whether the error is transient: a connection failure, as during a server restart, rather than a
+    /// certificate problem.
     pub(crate) fn is_transient(&self) -> bool {
         match self {
             Self::Slow => true,
@@ -179,10 +180,10 @@ pub struct ClientTls {
 }
 
 impl ClientTls {
-    /// Reads the files.
+    /// Loads the TLS configuration from the files.
     ///
     /// # Errors
-    /// A file that cannot be read or does not hold what it should.
+    /// If a file cannot be read or has invalid contents.
     pub fn new(files: &TlsFiles) -> Result<Self, TlsFilesError> {
         let provider = Arc::new(provider());
         let verifier: Arc<dyn ServerCertVerifier> = if files.insecure {
@@ -210,7 +211,7 @@ impl ClientTls {
         })
     }
 
-    /// What is used where nothing was said: the system's authorities and no certificate. They are read once.
+    /// The default configuration: system CAs and no client certificate. Loaded once.
     fn system_default() -> Result<Self, TlsProblem> {
         static DEFAULT: OnceLock<Result<ClientTls, Arc<TlsFilesError>>> = OnceLock::new();
         let usual = DEFAULT.get_or_init(|| Self::new(&TlsFiles::default()).map_err(Arc::new));
@@ -218,7 +219,7 @@ impl ClientTls {
     }
 }
 
-/// Makes TLS of a connection.
+/// Performs the client TLS handshake on a connection.
 pub(crate) async fn connect(
     tls: Option<&ClientTls>,
     socket: TcpStream,
@@ -244,8 +245,9 @@ pub(crate) async fn connect(
     }
 }
 
-/// What TLS said within the failure of a request. With TLS 1.3 a server looks at the client's certificate when the handshake
-/// has ended for the client; such a request was not carried out.
+/// Finds a TLS alert in a request error's source chain. In TLS 1.3 the server checks the client certificate
+/// after the client has finished the handshake, so the alert surfaces as a request error; the request was not
+/// processed.
 pub(crate) fn find_alert(error: &(dyn std::error::Error + 'static)) -> Option<TlsProblem> {
     let mut next = Some(error);
     while let Some(error) = next {
@@ -258,7 +260,8 @@ pub(crate) fn find_alert(error: &(dyn std::error::Error + 'static)) -> Option<Tl
     None
 }
 
-/// `None` for what has no words of its own: a fault of one of the two programs, of which its own text says the most.
+/// Classifies a rustls error. Returns `None` for protocol bugs on either side, for which the original message
+/// is more useful.
 fn classify_error(error: &Error, host: &str) -> Option<TlsProblem> {
     if let Error::InvalidCertificate(error) = error {
         classify_certificate_error(error, host)
@@ -298,7 +301,7 @@ fn classify_certificate_error(error: &CertificateError, host: &str) -> Option<Tl
     }
 }
 
-/// What alerts say about the client's certificate.
+/// Descriptions of the TLS alerts that reject a client certificate.
 const CLIENT_CERT_ALERTS: [(AlertDescription, &str); 7] = [
     (AlertDescription::BadCertificate, "bad certificate"),
     (AlertDescription::UnsupportedCertificate, "not for clients"),
@@ -333,7 +336,7 @@ fn load_trusted_cas(
         return trusted.map_err(|source| pem.unusable(source).into());
     }
     let path = system_ca_bundle().ok_or(TlsFilesError::NoAuthorities)?;
-    // What a system believes may be of old kinds here and there.
+    // Tolerate legacy certificates in the system CA bundle.
     Ok(TrustedCas::from_parsable(
         Pem::read(&path)?.certificates()?,
         provider,

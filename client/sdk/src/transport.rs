@@ -1,4 +1,4 @@
-//! One HTTP request over a connection to a TCP port or a unix socket, and the upgrade to a raw stream.
+//! HTTP/1.1 requests over TCP or a Unix socket, with support for upgrading to a raw stream.
 
 use std::io;
 use std::time::Duration;
@@ -21,26 +21,25 @@ use crate::error::SdkError;
 use crate::pool::ConnectionPool;
 use crate::tls::{self, ClientTls, TlsProblem};
 
-/// Longest wait for a connection. A host that is down answers nothing at all; the next endpoint should have its turn.
+/// Connect timeout. A dead host never responds, so give up in time to try the next endpoint.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// After so long without a byte the kernel asks the other host whether it is there. A watch waits in silence, and would wait on
-/// at a host that is gone or cut off.
+/// TCP keepalive idle time. Without keepalive, an idle watch on a dead or partitioned host would hang forever.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(2);
-/// Between two such questions, and how many of them without an answer end the connection.
+/// Interval between keepalive probes, and the number of missed probes that closes the connection.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const KEEPALIVE_PROBES: u32 = 2;
 
-/// Longest whole answer that is kept in memory. A listing of a full store stays far below; a longer one is an error.
+/// Maximum size of a buffered response; a larger one is an error. Listing a full store stays far below it.
 const MAX_RESPONSE_BYTES: usize = 256 * 1024 * 1024;
 
-/// How much of an unexpected answer an error shows.
+/// Maximum bytes of an unexpected response to quote in an error.
 const MAX_EXCERPT_BYTES: usize = 200;
 
 /// The body of a request.
 pub(crate) type Body = UnsyncBoxBody<Bytes, io::Error>;
 
-/// One request.
+/// An HTTP request.
 #[derive(Debug)]
 pub struct Call {
     method: Method,
@@ -50,7 +49,7 @@ pub struct Call {
     limit: Option<Duration>,
 }
 
-/// A whole answer.
+/// A fully buffered HTTP response.
 #[derive(Debug, Clone)]
 pub struct Answer {
     /// The status.
@@ -62,7 +61,7 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// The body as text; what is not UTF-8 is replaced.
+    /// The body as text, with invalid UTF-8 replaced.
     #[must_use]
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()
@@ -70,7 +69,7 @@ impl Answer {
 }
 
 impl Call {
-    /// A request without a body. `path` begins with a slash and may have a query; it is sent as it is.
+    /// Creates a request without a body. `path` starts with a slash, may include a query, and is not escaped.
     #[must_use]
     pub fn new(method: Method, path: impl Into<String>) -> Self {
         Self {
@@ -82,21 +81,21 @@ impl Call {
         }
     }
 
-    /// With a body and its type.
+    /// Sets the body and its content type.
     #[must_use]
     pub fn body(mut self, content_type: &'static str, body: impl Into<Bytes>) -> Self {
         self.body = bytes_body(body.into());
         self.header(header::CONTENT_TYPE, HeaderValue::from_static(content_type))
     }
 
-    /// With a header.
+    /// Sets a header.
     #[must_use]
     pub fn header(mut self, name: HeaderName, value: HeaderValue) -> Self {
         self.headers.insert(name, value);
         self
     }
 
-    /// With a limit on the time from the connection to the head of the answer.
+    /// Sets the timeout between connecting and receiving the response headers.
     #[must_use]
     pub fn within(mut self, limit: Duration) -> Self {
         self.limit = Some(limit);
@@ -109,7 +108,7 @@ impl Call {
     }
 }
 
-/// Has the kernel end the connection when the other host is gone.
+/// Enables TCP keepalive so that a dead peer closes the connection.
 fn enable_keepalive(stream: &TcpStream) -> io::Result<()> {
     sockopt::set_tcp_keepidle(stream, KEEPALIVE_IDLE)?;
     sockopt::set_tcp_keepintvl(stream, KEEPALIVE_INTERVAL)?;
@@ -121,19 +120,19 @@ fn bytes_body(bytes: Bytes) -> Body {
     Full::new(bytes).map_err(|never| match never {}).boxed_unsync()
 }
 
-/// Requests to one endpoint.
+/// An HTTP client for one endpoint.
 #[derive(Debug, Clone)]
 pub struct Transport {
     endpoint: Endpoint,
     tls: Option<ClientTls>,
-    /// A host that falls silent ends the connection.
+    /// Whether to enable TCP keepalive.
     keepalive: bool,
-    /// Connections for the next requests; without it each request has its own.
+    /// The connection pool; if `None`, each request opens its own connection.
     pool: Option<ConnectionPool>,
 }
 
 impl Transport {
-    /// A transport to `endpoint`; nothing is connected yet.
+    /// Creates a transport for `endpoint` without connecting.
     #[must_use]
     pub fn new(endpoint: Endpoint) -> Self {
         Self {
@@ -144,7 +143,7 @@ impl Transport {
         }
     }
 
-    /// The same where a connection outlives an outage of the network: a session in a container cannot begin anew elsewhere.
+    /// Disables TCP keepalive so that connections survive network outages, since a container session cannot fail over.
     #[must_use]
     pub(crate) fn without_keepalive(self) -> Self {
         Self {
@@ -153,13 +152,13 @@ impl Transport {
         }
     }
 
-    /// The same with these certificates, where the endpoint is `https`.
+    /// Sets the certificates to use for an `https` endpoint.
     #[must_use]
     pub fn with_tls(self, tls: Option<ClientTls>) -> Self {
         Self { tls, ..self }
     }
 
-    /// The same, using a connection again for a request that comes within `rest`.
+    /// Reuses connections that have been idle for less than `idle_timeout`.
     #[must_use]
     pub(crate) fn keeping_connections(self, idle_timeout: Duration) -> Self {
         Self {
@@ -168,16 +167,17 @@ impl Transport {
         }
     }
 
-    /// Where it goes.
+    /// The server address.
     #[must_use]
     pub fn endpoint(&self) -> &Endpoint {
         &self.endpoint
     }
 
-    /// Sends a request and reads the whole answer, whatever its status.
+    /// Sends a request and reads the whole response, regardless of status.
     ///
     /// # Errors
-    /// [`SdkError::Connect`] and [`SdkError::Tls`] when the request was not seen; any other when its fate is unknown.
+    /// [`SdkError::Connect`] and [`SdkError::Tls`] mean that the request was not processed; after any other
+    /// error the outcome is unknown.
     pub async fn send(&self, call: Call) -> Result<Answer, SdkError> {
         let Some(pool) = &self.pool else {
             let response = self.open(call).await?;
@@ -189,7 +189,7 @@ impl Transport {
         Ok(reply)
     }
 
-    /// Sends a request and returns at the head of the answer.
+    /// Sends a request and returns once the response headers arrive.
     pub(crate) async fn open(&self, call: Call) -> Result<Response<Incoming>, SdkError> {
         let limit = call.limit;
         let mut connection = self.connection(limit).await?;
@@ -199,7 +199,7 @@ impl Transport {
             .map_err(|error| self.broken(error))
     }
 
-    /// Sends a request over a connection that is there, or over a new one if that takes no more requests.
+    /// Sends a request on a pooled connection, or on a new one if none is usable.
     async fn send_pooled(
         &self,
         pool: &ConnectionPool,
@@ -214,7 +214,7 @@ impl Transport {
             {
                 Ok(response) => return Ok((response, connection)),
                 Err(mut failed) => match failed.take_message() {
-                    // It never left.
+                    // The request was never sent, so it is safe to retry.
                     Some(unsent) => request = unsent,
                     None => return Err(self.broken(failed.into_error())),
                 },
@@ -225,7 +225,7 @@ impl Transport {
         Ok((response.map_err(|error| self.broken(error))?, connection))
     }
 
-    /// A new connection.
+    /// Opens a new connection.
     async fn connection(&self, limit: Option<Duration>) -> Result<SendRequest<Body>, SdkError> {
         match &self.endpoint {
             Endpoint::Tcp {
@@ -235,10 +235,10 @@ impl Transport {
             } => {
                 let host = host.trim_start_matches('[').trim_end_matches(']');
                 let stream = self.connect(limit, TcpStream::connect((host, *port))).await?;
-                // A request is one small write; waiting for more to send with it only costs time.
+                // Disable Nagle's algorithm: a request is one small write, so buffering only adds latency.
                 drop(stream.set_nodelay(true));
                 if self.keepalive {
-                    // Without it the connection is as good, until its host falls silent.
+                    // Ignore errors: the connection works without keepalive unless the peer dies.
                     drop(enable_keepalive(&stream));
                 }
                 if !secure {
@@ -276,12 +276,12 @@ impl Transport {
     {
         let result = http1::handshake(TokioIo::new(stream)).await;
         let (sender, connection) = result.map_err(|error| self.broken(error))?;
-        // Ends by itself when its sender is gone and the last answer has been read or dropped.
+        // The task exits once the sender is dropped and the last response is read or dropped.
         tokio::spawn(connection.with_upgrades());
         Ok(sender)
     }
 
-    /// Waits for the head of an answer.
+    /// Waits for the response headers, with an optional timeout.
     async fn with_timeout<A>(
         &self,
         limit: Option<Duration>,
@@ -316,7 +316,7 @@ impl Transport {
         Ok(request)
     }
 
-    /// Reads the rest of an answer.
+    /// Reads the whole response body.
     pub(crate) async fn collect(&self, response: Response<Incoming>) -> Result<Answer, SdkError> {
         let (parts, body) = response.into_parts();
         let body = http_body_util::Limited::new(body, MAX_RESPONSE_BYTES)
@@ -359,7 +359,7 @@ impl Transport {
         }
     }
 
-    /// The error for an answer that the API does not know.
+    /// Builds the error for a response that is not valid for the API.
     pub(crate) fn unexpected(&self, reply: &Answer) -> SdkError {
         let text = reply.text();
         let end = (0..=MAX_EXCERPT_BYTES.min(text.len()))

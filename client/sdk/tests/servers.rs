@@ -1,4 +1,4 @@
-//! Both clients against servers that say what a test wants them to say.
+//! Tests the store and engine clients against scripted mock servers.
 
 use std::net::SocketAddr;
 
@@ -11,7 +11,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
-/// Answers one connection after the other with these texts and returns the requests.
+/// Serves one canned response per connection and returns the requests received.
 async fn server(replies: Vec<Vec<u8>>) -> (SocketAddr, JoinHandle<Vec<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address");
@@ -21,15 +21,15 @@ async fn server(replies: Vec<Vec<u8>>) -> (SocketAddr, JoinHandle<Vec<String>>) 
             let (stream, _) = listener.accept().await.expect("a connection");
             let mut stream = BufReader::new(stream);
             requests.push(request(&mut stream).await);
-            stream.write_all(&reply).await.expect("an answer");
-            stream.shutdown().await.expect("an end");
+            stream.write_all(&reply).await.expect("a written response");
+            stream.shutdown().await.expect("a shutdown");
         }
         requests
     });
     (address, served)
 }
 
-/// The head and the body of a request; chunks are joined.
+/// Reads a request line and body, decoding chunked encoding.
 async fn request(stream: &mut BufReader<TcpStream>) -> String {
     let mut headers = String::new();
     while !headers.ends_with("\r\n\r\n") {
@@ -85,7 +85,7 @@ async fn a_value_is_read_and_written() {
     ])
     .await;
     let client = EtcdClient::from_list(&address.to_string()).expect("a client");
-    let response = client.get("/m", GetOptions::default()).await.expect("an answer");
+    let response = client.get("/m", GetOptions::default()).await.expect("a response");
     assert_eq!(
         (response.event.node.value.as_deref(), response.index),
         (Some("Hello"), 7)
@@ -96,7 +96,7 @@ async fn a_value_is_read_and_written() {
         prev_exist: Some(false),
         ..SetOptions::default()
     };
-    client.set("/a b", "x&y", &options).await.expect("an answer");
+    client.set("/a b", "x&y", &options).await.expect("a response");
     let requests = served.await.expect("requests");
     assert_eq!(requests[0], "GET /v2/keys/m?sorted=true HTTP/1.1\n");
     assert_eq!(
@@ -113,7 +113,7 @@ async fn store_error_has_error_code() {
     let error = client
         .get("/nope", GetOptions::default())
         .await
-        .expect_err("a refusal");
+        .expect_err("an error");
     assert_eq!(error.store_code(), Some(100));
     assert_eq!(error.to_string(), "100: Key not found (/nope) [3]");
 }
@@ -128,9 +128,12 @@ async fn fails_over_when_a_member_is_down() {
     client
         .get("/m", GetOptions::default())
         .await
-        .expect("the second one's answer");
+        .expect("a response from the second member");
     let alone = EtcdClient::from_list(&closed_address.to_string()).expect("a client");
-    let error = alone.get("/m", GetOptions::default()).await.expect_err("nobody");
+    let error = alone
+        .get("/m", GetOptions::default())
+        .await
+        .expect_err("a connection error");
     assert!(
         error.is_connection() && error.to_string().contains(&closed_address.to_string()),
         "{error}"
@@ -139,14 +142,14 @@ async fn fails_over_when_a_member_is_down() {
 
 #[tokio::test]
 async fn a_write_is_not_sent_twice() {
-    // The first member takes the write and says nothing: it may have been carried out.
+    // The first member receives the write but never responds, so it may have been applied.
     let (silent, _first) = server(vec![Vec::new()]).await;
     let (second, _second) = server(vec![http_response("200 OK", HELLO)]).await;
     let client = EtcdClient::from_list(&format!("{silent},{second}")).expect("a client");
     let error = client
         .set("/m", "x", &SetOptions::default())
         .await
-        .expect_err("an unknown fate");
+        .expect_err("an unknown outcome");
     assert!(matches!(error, SdkError::Broken { .. }), "{error:?}");
 }
 
@@ -179,12 +182,12 @@ async fn engine_error_has_message() {
         http_response("304 Not Modified", ""),
     ])
     .await;
-    let error = engine(address).inspect("web").await.expect_err("a refusal");
+    let error = engine(address).inspect("web").await.expect_err("an error");
     assert_eq!(
         (error.engine_status(), error.to_string().as_str()),
         (Some(404), "No such container: web")
     );
-    let error = engine(address).version().await.expect_err("a refusal");
+    let error = engine(address).version().await.expect_err("an error");
     assert_eq!(error.to_string(), "client version 1.11 is too old");
     engine(address).start("web").await.expect("it runs already");
 }
@@ -260,7 +263,7 @@ async fn attach_reads_output_after_stdin_is_closed() {
         let mut stream = BufReader::new(stream);
         request(&mut stream).await;
         let headers = b"HTTP/1.1 101 UPGRADED\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n";
-        stream.write_all(headers).await.expect("a head");
+        stream.write_all(headers).await.expect("headers");
         let mut input = Vec::new();
         stream
             .read_to_end(&mut input)

@@ -1,4 +1,4 @@
-//! Calls in the form of etcd's client: what goes over the wire, and what comes of a round of members.
+//! Tests the wire format and member failover of requests in the style of etcd's client.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
-/// Answers one request after the other and returns them.
+/// Serves one canned response per request and returns the requests received.
 async fn server(replies: Vec<(&'static str, &'static str)>) -> (SocketAddr, JoinHandle<Vec<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address");
@@ -25,7 +25,10 @@ async fn server(replies: Vec<(&'static str, &'static str)>) -> (SocketAddr, Join
             requests.push(text);
             let length = body.len();
             let reply = format!("HTTP/1.1 {status}\r\nContent-Length: {length}\r\n\r\n{body}");
-            stream.write_all(reply.as_bytes()).await.expect("an answer");
+            stream
+                .write_all(reply.as_bytes())
+                .await
+                .expect("a written response");
         }
         requests
     });
@@ -37,7 +40,7 @@ fn client(addresses: &[SocketAddr]) -> EtcdClient {
     EtcdClient::from_list(&list.join(",")).expect("a client")
 }
 
-/// An address where nobody listens.
+/// An address with no listener.
 async fn closed_address() -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     listener.local_addr().expect("an address")
@@ -59,7 +62,7 @@ async fn request_has_credentials_and_is_passed_to_observer() {
     let call = KeysCall::put("/a b")
         .query("prevExist", false)
         .form("value", "x y");
-    let reply = client.send(&call).await.expect("an answer");
+    let reply = client.send(&call).await.expect("a response");
     assert_eq!(reply.event.node.modified_index, 7);
     let wanted = format!("PUT http://{address}/v2/keys/a%20b?prevExist=false value=x+y");
     assert_eq!(*observed.lock().expect("a list"), [wanted]);
@@ -76,7 +79,7 @@ async fn every_member_that_was_tried_is_reported() {
     let failures = client(&[one, two])
         .send(&KeysCall::get("/a", false, false, false))
         .await
-        .expect_err("nobody listens");
+        .expect_err("a connection error");
     assert_eq!(failures.errors().len(), 2);
     assert!(failures.refusal().is_none());
     assert!(matches!(failures.into_error(), SdkError::NoEndpoint(texts) if texts.len() == 2));
@@ -89,7 +92,7 @@ async fn store_error_is_not_retried() {
     let failures = client(&[address, closed_address().await])
         .send(&KeysCall::put("/a").query("prevExist", false))
         .await
-        .expect_err("a refusal");
+        .expect_err("an error");
     assert_eq!(failures.refusal().and_then(SdkError::store_code), Some(105));
     assert_eq!(failures.errors().len(), 1);
     assert!(!failures.may_pass());
@@ -108,7 +111,7 @@ async fn unavailable_member_is_not_tried_first_again() {
     let reply = client.request(Method::PUT, "/mod/v2/lock/a").await;
     assert_eq!(reply.expect("the same again").status, 500);
     let result = client.request(Method::PUT, "/mod/v2/lock/a").await;
-    assert!(result.expect_err("both have ended").may_pass());
+    assert!(result.expect_err("both servers have stopped").may_pass());
 }
 
 #[tokio::test]
@@ -123,7 +126,7 @@ async fn members_and_member_errors_are_parsed() {
         (members.len(), members[0].client_urls[0].as_str()),
         (1, "http://c:1")
     );
-    let refused = client.remove_member("z/z").await.expect_err("a refusal");
+    let refused = client.remove_member("z/z").await.expect_err("an error");
     assert!(
         matches!(&refused, MembersError::Refused { status: 404, message } if message.contains("zz")),
         "{refused}"
@@ -147,8 +150,8 @@ async fn health_accepts_string_or_boolean() {
     let (address, _served) = server(replies).await;
     let client = client(&[address]);
     let endpoint = client.endpoints().next().expect("an endpoint").clone();
-    assert!(client.health(&endpoint).await.expect("a word"));
-    assert!(client.health(&endpoint).await.expect("a truth value"));
-    assert!(!client.health(&endpoint).await.expect("a word"));
+    assert!(client.health(&endpoint).await.expect("a string"));
+    assert!(client.health(&endpoint).await.expect("a boolean"));
+    assert!(!client.health(&endpoint).await.expect("a string"));
     assert!(client.health(&endpoint).await.is_err());
 }

@@ -1,4 +1,4 @@
-//! The server's part of a handshake, with words for those who speak no TLS.
+//! The server side of the TLS handshake, with an error response for plain HTTP clients.
 
 use std::io;
 use std::sync::Arc;
@@ -11,39 +11,39 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-/// After a refusal what still comes is taken for so long, and so much of it: a connection that is closed with unread bytes
-/// takes back the answer that was sent on it.
+/// Time and byte limits for draining a rejected connection. Closing with unread data sends a TCP reset, which
+/// can discard the error response.
 const LINGER_TIME: Duration = Duration::from_secs(1);
 const LINGER_BYTES: usize = 64 << 10;
 
-/// What HTTP clients hear that take the port for one without TLS; the words are those of Go's servers.
+/// Response to plain HTTP on a TLS port. The text matches Go's HTTP server.
 const PLAIN_HTTP_RESPONSE: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\n\
     Content-Length: 48\r\nConnection: close\r\n\r\nClient sent an HTTP request to an HTTPS server.\n";
 
-/// Why a connection has no TLS.
+/// Why accepting a TLS connection failed.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsAcceptError {
-    /// The handshake failed: no certificate, one that is not believed, or no TLS at all.
+    /// The handshake failed: the certificate is missing or untrusted, or the data is not TLS.
     #[error("handshake failed")]
     Handshake(#[source] io::Error),
-    /// The client speaks HTTP and no TLS; it was told.
+    /// The client sent plain HTTP and received an error response.
     #[error("an HTTP request without TLS")]
     Plain,
-    /// The client left, or the socket broke.
+    /// The client disconnected or the socket failed.
     #[error("connection broke")]
     Io(#[from] io::Error),
 }
 
-/// Waits for the first byte.
+/// Peeks at the client's first byte to reject plain HTTP.
 ///
 /// # Errors
-/// The client leaves, or begins a request without TLS.
+/// If the client disconnects or sends plain HTTP.
 pub async fn await_hello(socket: TcpStream) -> Result<TcpStream, TlsAcceptError> {
     let mut first = [0];
     if socket.peek(&mut first).await? == 0 {
         return Err(TlsAcceptError::Io(io::ErrorKind::UnexpectedEof.into()));
     }
-    // A request begins with the name of a method, a handshake with the byte 22.
+    // An HTTP request starts with an uppercase method name, a TLS handshake with byte 22.
     if first[0].is_ascii_uppercase() {
         linger(socket, PLAIN_HTTP_RESPONSE).await;
         return Err(TlsAcceptError::Plain);
@@ -51,10 +51,10 @@ pub async fn await_hello(socket: TcpStream) -> Result<TcpStream, TlsAcceptError>
     Ok(socket)
 }
 
-/// Makes TLS of a connection. Whoever is refused is told why, as far as TLS lets.
+/// Performs the server TLS handshake. On failure, lingers so that the client receives the TLS alert.
 ///
 /// # Errors
-/// The handshake fails.
+/// If the handshake fails.
 pub async fn accept_tls(
     socket: TcpStream,
     config: Arc<ServerConfig>,
@@ -68,7 +68,7 @@ pub async fn accept_tls(
     }
 }
 
-/// Sends the last words and ends a connection so that they arrive.
+/// Sends a final message, then drains the connection before closing so that the message is delivered.
 async fn linger(mut socket: TcpStream, message: &[u8]) {
     let drain = async {
         socket.write_all(message).await?;
@@ -82,7 +82,7 @@ async fn linger(mut socket: TcpStream, message: &[u8]) {
         }
         Ok::<(), io::Error>(())
     };
-    // Whoever does not listen has no more of it.
+    // Best effort: errors and timeouts are ignored.
     drop(timeout(LINGER_TIME, drain).await);
 }
 
@@ -93,7 +93,7 @@ mod tests {
     #[test]
     fn plain_http_response_has_correct_content_length() {
         let text = String::from_utf8(PLAIN_HTTP_RESPONSE.to_vec()).expect("text");
-        let (headers, body) = text.split_once("\r\n\r\n").expect("a head and a body");
+        let (headers, body) = text.split_once("\r\n\r\n").expect("headers and a body");
         assert!(
             headers.contains(&format!("Content-Length: {}", body.len())),
             "{headers}"

@@ -1,8 +1,9 @@
-//! From a certificate to an authority by the rules of Go's `crypto/x509`, for what webpki takes for no certificate at all:
-//! those of version 1, authorities that speak for themselves, critical policies, uses that are "any", and certificates that
-//! stand in the list of trusted ones themselves.
+//! Certificate chain validation by the rules of Go's `crypto/x509`, for certificates that webpki rejects:
+//! X.509 v1, CA certificates used as leaves, critical policy extensions, `anyExtendedKeyUsage`, and leaves
+//! that are directly in the trust store.
 //!
-//! It is asked after webpki has refused. What it does not know it refuses: a critical extension, or limits on names.
+//! Runs only after webpki has rejected a chain. Unsupported features (unknown critical extensions, name
+//! constraints) are rejected.
 
 use rustls::{CertificateError, Error};
 use rustls_pki_types::{
@@ -17,19 +18,19 @@ use x509_parser::x509::{AlgorithmIdentifier, SubjectPublicKeyInfo, X509Version};
 
 use crate::names::parse;
 
-/// Certificates between the one that is shown and the authority.
+/// Maximum number of intermediate certificates.
 const MAX_INTERMEDIATES: usize = 6;
-/// Signatures that are looked at for one connection.
+/// Maximum signature checks per connection.
 const MAX_SIGNATURES: usize = 64;
 
-/// What a certificate is shown for.
+/// Whether a certificate authenticates a client or a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CertPurpose {
     Client,
     Server,
 }
 
-/// Who is believed, and how signatures are computed.
+/// The trusted CAs, CRLs and supported signature algorithms.
 #[derive(Clone, Copy)]
 pub(crate) struct TrustConfig<'a> {
     pub(crate) roots: &'a [CertificateDer<'static>],
@@ -37,7 +38,7 @@ pub(crate) struct TrustConfig<'a> {
     pub(crate) algorithms: &'static [&'static dyn SignatureVerificationAlgorithm],
 }
 
-/// One search.
+/// State of one search for a chain to a trusted CA.
 struct ChainSearch<'a> {
     trust: TrustConfig<'a>,
     roots: Vec<X509Certificate<'a>>,
@@ -45,11 +46,11 @@ struct ChainSearch<'a> {
     purpose: CertPurpose,
     now: i64,
     signatures: usize,
-    /// Why the nearest authority does not do.
+    /// Why the last candidate issuer was rejected.
     reason: CertificateError,
 }
 
-/// Whether a path leads from it to an authority.
+/// Verifies that the certificate chains to a trusted CA.
 pub(crate) fn check(
     trust: TrustConfig<'_>,
     end_entity: &CertificateDer<'_>,
@@ -81,7 +82,7 @@ pub(crate) fn check(
     Err(search.reason.into())
 }
 
-/// Whether it is looked at here, or says nothing about who may come in.
+/// Whether the extension is checked here or is irrelevant to authentication.
 fn is_known(parsed: &ParsedExtension<'_>) -> bool {
     matches!(
         parsed,
@@ -94,7 +95,7 @@ fn is_known(parsed: &ParsedExtension<'_>) -> bool {
 }
 
 impl ChainSearch<'_> {
-    /// Whether it is valid now, for this use, and has nothing that is not known here.
+    /// Checks the certificate's validity period and purpose, and that it has no unsupported extensions.
     fn check_certificate(&self, certificate: &X509Certificate<'_>) -> Result<(), CertificateError> {
         let validity = certificate.validity();
         if self.now < validity.not_before.timestamp() {
@@ -132,7 +133,7 @@ impl ChainSearch<'_> {
         uses.any || is_allowed
     }
 
-    /// Whether an authority has signed it, or somebody in between for whom that holds.
+    /// Whether the certificate is signed by a trusted CA, directly or through intermediates.
     fn chains_to_root(&mut self, certificate: &X509Certificate<'_>, depth: usize) -> bool {
         for trusted in [true, false] {
             if !trusted && depth == MAX_INTERMEDIATES {
@@ -155,7 +156,7 @@ impl ChainSearch<'_> {
         false
     }
 
-    /// Whether this one is the issuer, may be one, and has not taken the certificate back.
+    /// Checks that `issuer` is a valid CA that signed the certificate and has not revoked it.
     fn check_issuer(
         &mut self,
         issuer: &X509Certificate<'_>,
@@ -174,7 +175,8 @@ impl ChainSearch<'_> {
                     .is_none_or(|max_depth| depth <= usize::try_from(max_depth).unwrap_or(usize::MAX));
                 constraints.value.ca && fits
             }
-            // Before version 3 nobody could say so: it holds for those who are trusted by name.
+            // Certificates before X.509 v3 have no basic constraints, so they count as CAs only if they are
+            // in the trust store.
             None => trusted && issuer.version() != X509Version::V3,
         };
         let uses = issuer.key_usage().map_err(|_| CertificateError::BadEncoding)?;
@@ -208,7 +210,8 @@ impl ChainSearch<'_> {
         let Ok(key) = RawPublicKeyEntity::try_from(&key) else {
             return false;
         };
-        // What stands behind the name (of RSA-PSS, say) is told by the signature itself.
+        // Match only the algorithm OID. Its parameters (as in RSA-PSS) are determined by trying to verify the
+        // signature.
         let oid = algorithm.algorithm.as_bytes();
         let has_oid = |id: &[u8]| matches!(id, [6, length, rest @ ..] if usize::from(*length) == oid.len() && rest.starts_with(oid));
         let mut algorithms = self.trust.algorithms.iter();
@@ -218,7 +221,8 @@ impl ChainSearch<'_> {
         })
     }
 
-    /// Nobody signs for who is trusted by name; being in a list of the same issuer is enough to be refused.
+    /// Revocation check for a directly trusted leaf. There is no issuer key to verify CRLs with, so any CRL
+    /// with the same issuer name can revoke it.
     fn check_trusted_leaf_revocation(&self, certificate: &X509Certificate<'_>) -> Result<(), Error> {
         let lists = self.trust.revoked.iter();
         let listed = lists
@@ -234,7 +238,7 @@ impl ChainSearch<'_> {
         Ok(())
     }
 
-    /// Where there are lists, an authority without a current one is not believed.
+    /// If any CRLs are configured, the issuer must have a current one or the certificate is rejected.
     fn check_revocation(
         &mut self,
         issuer: &X509Certificate<'_>,

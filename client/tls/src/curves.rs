@@ -1,4 +1,4 @@
-//! Elliptic curves that ring lacks: P-521, and SHA-512 with the smaller ones.
+//! ECDSA variants that `ring` lacks: P-521, and SHA-512 with P-256 and P-384.
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use rustls_pki_types::{
 };
 use sha2::{Digest as _, Sha256, Sha384, Sha512};
 
-/// Signatures that ring does not know.
+/// Signature algorithms that `ring` does not support.
 pub(crate) const EXTRA_ALGORITHMS: &[&dyn SignatureVerificationAlgorithm] = &[
     &P521_SHA512,
     &P521_SHA384,
@@ -24,7 +24,7 @@ pub(crate) const EXTRA_ALGORITHMS: &[&dyn SignatureVerificationAlgorithm] = &[
     &P256_SHA512,
 ];
 
-/// Those with SHA-512, the one that TLS 1.3 means in front.
+/// The ECDSA algorithms with SHA-512. P-521 comes first because TLS 1.3 uses only the first entry.
 pub(crate) const WITH_SHA512: &[&dyn SignatureVerificationAlgorithm] =
     &[&P521_SHA512, &P384_SHA512, &P256_SHA512];
 
@@ -35,10 +35,10 @@ static P384_SHA512: Ecdsa = ecdsa_algorithm(alg_id::ECDSA_P384, alg_id::ECDSA_SH
 static P256_SHA512: Ecdsa = ecdsa_algorithm(alg_id::ECDSA_P256, alg_id::ECDSA_SHA512, sha512, p256);
 
 type Hash = fn(&[u8]) -> Vec<u8>;
-/// Looks at key, hash and signature.
+/// Verifies a signature, given the public key, digest and signature.
 type Verify = fn(&[u8], &[u8], &[u8]) -> Option<()>;
 
-/// One curve with one hash.
+/// An ECDSA algorithm: a curve combined with a hash function.
 struct Ecdsa {
     key: AlgorithmIdentifier,
     signature: AlgorithmIdentifier,
@@ -95,7 +95,7 @@ fn sha512(message: &[u8]) -> Vec<u8> {
 }
 
 fn p521(key: &[u8], hash: &[u8], signature: &[u8]) -> Option<()> {
-    /// As long as numbers of this curve are: the library takes no hash of less than half of it.
+    /// P-521 field size in bytes. Digests are padded to it because the library rejects any shorter than half of it.
     const FIELD_BYTES: usize = 66;
     let mut padded = [0; FIELD_BYTES];
     padded[FIELD_BYTES.checked_sub(hash.len())?..].copy_from_slice(hash);
@@ -116,7 +116,7 @@ fn p256(key: &[u8], hash: &[u8], signature: &[u8]) -> Option<()> {
     key.verify_prehash(hash, &signature).ok()
 }
 
-/// A private key on P-521, if it is one.
+/// Parses a P-521 private key; `None` for other key types.
 pub(crate) fn key(key: &PrivateKeyDer<'_>) -> Option<Arc<dyn SigningKey>> {
     let secret = if let PrivateKeyDer::Pkcs8(key) = key {
         SecretKey::from_pkcs8_der(key.secret_pkcs8_der()).ok()?
@@ -133,7 +133,7 @@ pub(crate) fn key(key: &PrivateKeyDer<'_>) -> Option<Arc<dyn SigningKey>> {
 struct P521Key(Arc<p521::ecdsa::SigningKey>);
 
 impl fmt::Debug for P521Key {
-    /// It is a secret.
+    /// Omits the secret key.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_struct("P521Key").finish_non_exhaustive()
     }

@@ -1,4 +1,4 @@
-//! When the certificate of a port ends. Whoever runs the server reads it a month before in the log, and at any time in the metrics.
+//! Monitors the expiry of a listener's certificate: logs warnings from a month ahead and exposes the time as a metric.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,18 +11,18 @@ use tokio::task::JoinHandle;
 use crate::files::Pem;
 use crate::names::parse;
 
-/// How often the file is looked at: it may have been renewed.
+/// How often the certificate file is reread, in case it was renewed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
 
-/// How often the log tells of an end that is near.
+/// Interval between expiry warnings.
 const WARNING_INTERVAL: Duration = Duration::from_secs(86_400);
 
-/// An end is near in so many days.
+/// Start warning this many days before expiry.
 const WARNING_DAYS: i64 = 30;
 
 const DAY_SECONDS: i64 = 86_400;
 
-/// Looks after the certificate of one port, until this is dropped.
+/// Monitors one listener's certificate expiry until dropped.
 #[derive(Debug)]
 pub struct CertificateExpiry {
     port: &'static str,
@@ -37,7 +37,7 @@ impl Drop for CertificateExpiry {
 }
 
 impl CertificateExpiry {
-    /// Reads the file now, and again every hour. `port` says whose it is. It must run in a Tokio runtime.
+    /// Reads the file now and then hourly. `port` names the listener. Requires a Tokio runtime.
     #[must_use]
     pub fn watch(port: &'static str, file: &Path) -> Self {
         let seconds = Arc::new(AtomicI64::new(0));
@@ -62,13 +62,13 @@ impl CertificateExpiry {
         Self { port, seconds, task }
     }
 
-    /// Whose certificate it is.
+    /// The name of the listener that uses the certificate.
     #[must_use]
     pub fn port(&self) -> &'static str {
         self.port
     }
 
-    /// When it ends, in seconds since 1970; 0 while its file cannot be read.
+    /// The expiry time in Unix seconds; 0 while the file cannot be read.
     #[must_use]
     pub fn seconds(&self) -> i64 {
         self.seconds.load(Ordering::Relaxed)
@@ -84,14 +84,14 @@ struct Watcher {
 
 impl Watcher {
     fn check(&mut self) {
-        // Who reads the file to use it tells what is wrong with it.
+        // Ignore errors: the code that loads the certificate for use reports them.
         let certificates = Pem::read(&self.file).and_then(|pem| pem.certificates());
         let expiry = certificates
             .ok()
             .and_then(|all| earliest_expiry(&all))
             .unwrap_or(0);
         self.seconds.store(expiry, Ordering::Relaxed);
-        // A clock before 1970 is as good as any.
+        // A clock before 1970 is harmless here.
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let remaining = expiry.saturating_sub(i64::try_from(now.as_secs()).unwrap_or(i64::MAX));
         let expires_soon = expiry != 0 && remaining < WARNING_DAYS * DAY_SECONDS;
@@ -105,14 +105,14 @@ impl Watcher {
         self.last_warning = Some(Instant::now());
         let (port, file, days) = (self.port, self.file.display(), remaining / DAY_SECONDS);
         if remaining > 0 {
-            tracing::warn!(port, %file, days, "the certificate ends soon: put a new one in its place, it is read by itself");
+            tracing::warn!(port, %file, days, "the certificate expires soon: replace the file, it is reloaded automatically");
         } else {
-            tracing::error!(port, %file, "the certificate has ended, nobody believes it: put a new one in its place");
+            tracing::error!(port, %file, "the certificate has expired and is no longer trusted: replace the file");
         }
     }
 }
 
-/// The first end among a certificate and those between it and the authority.
+/// The earliest expiry time in a certificate chain.
 fn earliest_expiry(certificates: &[CertificateDer<'_>]) -> Option<i64> {
     let ends = certificates.iter().filter_map(parse);
     ends.map(|parsed| parsed.validity().not_after.timestamp()).min()

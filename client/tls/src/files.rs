@@ -1,4 +1,4 @@
-//! Files with certificates, keys and lists, as people save them.
+//! Reads user-supplied certificate, key and CRL files.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -8,55 +8,55 @@ use berth_wire::typed::{missing_key, unmarked};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 
-/// The longest file that is read. Lists of revoked certificates grow for years; nothing else comes near it.
+/// Maximum file size. Only CRLs, which grow for years, come close.
 pub const MAX_FILE_BYTES: u64 = 16 << 20;
 
 /// Why a file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
-    /// It cannot be read.
+    /// The file cannot be read.
     #[error("cannot read {}", path.display())]
     Read {
-        /// The file.
+        /// The file path.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// It is longer than any that makes sense.
+    /// The file exceeds the size limit.
     #[error("{} is longer than {limit} bytes", path.display())]
     TooLong {
-        /// The file.
+        /// The file path.
         path: PathBuf,
-        /// The longest that is taken.
+        /// The size limit in bytes.
         limit: u64,
     },
-    /// It does not hold what it should.
+    /// The file does not contain the expected PEM item.
     #[error("{} holds no {what} in PEM form", path.display())]
     Empty {
-        /// The file.
+        /// The file path.
         path: PathBuf,
-        /// What it should hold.
+        /// The expected kind of PEM item.
         what: &'static str,
     },
-    /// What it holds cannot be used, or does not go with the other files.
+    /// The file's contents are invalid or do not match the other TLS files.
     #[error("{} cannot be used", path.display())]
     Unusable {
-        /// The file.
+        /// The file path.
         path: PathBuf,
-        /// Why.
+        /// The underlying rustls error.
         source: rustls::Error,
     },
 }
 
 impl FileError {
-    /// After what names the file: a flag or a variable.
+    /// Prefixes the error with the flag or environment variable that specified the file.
     #[must_use]
     pub fn named(self, option: &'static str) -> NamedFileError {
         NamedFileError { option, error: self }
     }
 }
 
-/// Why a file cannot be used, and what names it.
+/// A file error with the flag or environment variable that specified the file.
 #[derive(Debug)]
 pub struct NamedFileError {
     option: &'static str,
@@ -75,7 +75,7 @@ impl std::error::Error for NamedFileError {
     }
 }
 
-/// What a file holds.
+/// The path and contents of a PEM file.
 #[derive(Clone)]
 pub struct Pem {
     path: PathBuf,
@@ -83,7 +83,7 @@ pub struct Pem {
 }
 
 impl std::fmt::Debug for Pem {
-    /// It may be a key.
+    /// Omits the contents, which may be a private key.
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.debug_tuple("Pem").field(&self.path).finish()
     }
@@ -93,7 +93,7 @@ impl Pem {
     /// Reads a file.
     ///
     /// # Errors
-    /// It cannot be read, or has no end.
+    /// If the file cannot be read or exceeds the size limit.
     pub fn read(path: &Path) -> Result<Pem, FileError> {
         let read_error = |source: io::Error| FileError::Read {
             path: path.to_owned(),
@@ -113,7 +113,7 @@ impl Pem {
         Ok(Pem::from_bytes(path, unmarked(bytes)))
     }
 
-    /// What another process has read.
+    /// Wraps file contents that another process has read.
     #[must_use]
     pub fn from_bytes(path: &Path, bytes: Vec<u8>) -> Pem {
         Pem {
@@ -122,19 +122,19 @@ impl Pem {
         }
     }
 
-    /// The file.
+    /// The file path.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// All that it holds.
+    /// The raw file contents.
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// What it holds cannot be used.
+    /// Builds the error for invalid contents of this file.
     #[must_use]
     pub fn unusable(&self, source: rustls::Error) -> FileError {
         FileError::Unusable {
@@ -150,28 +150,28 @@ impl Pem {
         }
     }
 
-    /// Its certificates, one at least.
+    /// The certificates in the file; never empty.
     ///
     /// # Errors
-    /// It holds none.
+    /// If the file contains no certificate.
     pub fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, FileError> {
         self.all("certificate")
     }
 
-    /// Its private key.
+    /// The private key in the file.
     ///
     /// # Errors
-    /// It holds none, or one with a password.
+    /// If the file contains no key, or an encrypted one.
     pub fn key(&self) -> Result<PrivateKeyDer<'static>, FileError> {
         PrivateKeyDer::from_pem_slice(&self.bytes).map_err(|_| self.empty(missing_key(&self.bytes)))
     }
 
-    /// Its lists of revoked certificates in PEM, or a single one in DER, as etcd takes it.
+    /// The CRLs in the file: any number in PEM, or a single one in DER as etcd expects.
     ///
     /// # Errors
-    /// It holds none.
+    /// If the file contains no CRL.
     pub fn revoked(&self) -> Result<Vec<CertificateRevocationListDer<'static>>, FileError> {
-        /// How a DER sequence begins.
+        /// The tag byte of a DER SEQUENCE.
         const SEQUENCE: u8 = 0x30;
         if self.bytes.first() == Some(&SEQUENCE) {
             return Ok(vec![CertificateRevocationListDer::from(self.bytes.clone())]);

@@ -1,4 +1,4 @@
-//! The certificate that is shown to others, and its key.
+//! The certificate and private key presented to TLS peers.
 
 use std::sync::Arc;
 
@@ -9,24 +9,24 @@ use rustls::{CertificateError, Error, InconsistentKeys, SignatureAlgorithm};
 use crate::files::{FileError, Pem};
 use crate::names::parse;
 
-/// A certificate with those between it and the authority, and its private key.
+/// A certificate chain and its private key.
 #[derive(Debug, Clone)]
 pub struct TlsIdentity(Arc<CertifiedKey>);
 
-/// Which of the two files is wrong.
+/// An error in the certificate file or the key file.
 #[derive(Debug)]
 pub enum TlsIdentityError {
-    /// The certificate's.
+    /// The certificate file is invalid.
     Cert(FileError),
-    /// The key's.
+    /// The key file is invalid.
     Key(FileError),
 }
 
 impl TlsIdentity {
-    /// Takes both from their files.
+    /// Loads the certificate chain and key from their PEM files.
     ///
     /// # Errors
-    /// One of them does not hold what it should, or they do not go together.
+    /// If either file is invalid or the key does not match the certificate.
     pub fn new(cert: &Pem, key: &Pem, provider: &CryptoProvider) -> Result<TlsIdentity, TlsIdentityError> {
         let chain = cert.certificates().map_err(TlsIdentityError::Cert)?;
         let secret = key.key().map_err(TlsIdentityError::Key)?;
@@ -44,13 +44,13 @@ impl TlsIdentity {
         Ok(TlsIdentity(Arc::new(CertifiedKey::new(chain, secret))))
     }
 
-    /// What kind of key it is.
+    /// The key's signature algorithm.
     #[must_use]
     pub fn algorithm(&self) -> SignatureAlgorithm {
         self.0.key.algorithm()
     }
 
-    /// Shows it to everybody who asks.
+    /// A rustls resolver that presents this certificate to every peer.
     #[must_use]
     pub fn resolver(&self) -> Arc<SingleCertAndKey> {
         Arc::new(SingleCertAndKey::from(Arc::clone(&self.0)))

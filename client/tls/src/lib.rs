@@ -1,7 +1,7 @@
-//! TLS for every side of Berth: files, keys, whom to believe, and handshakes.
+//! TLS for all Berth clients and servers: files, keys, certificate verification and handshakes.
 //!
-//! The versions are 1.2 and 1.3. What Go's programs take as a certificate is taken here, since that is what people have who
-//! come from etcd and Docker; what those refuse is refused.
+//! Supports TLS 1.2 and 1.3. Accepts and rejects the same certificates as Go programs, so that existing etcd
+//! and Docker certificates keep working.
 #![forbid(unsafe_code)]
 
 mod accept;
@@ -31,5 +31,5 @@ pub use verify::{CaClientVerifier, CaServerVerifier, InsecureVerifier, TrustedCa
 use rustls::SupportedProtocolVersion;
 use rustls::version::{TLS12, TLS13};
 
-/// The versions that are spoken.
+/// The supported TLS versions.
 pub const VERSIONS: &[&SupportedProtocolVersion] = &[&TLS13, &TLS12];

@@ -1,4 +1,4 @@
-//! Whom a certificate is for.
+//! Reads names and other fields from X.509 certificates.
 
 use std::net::IpAddr;
 use std::ops::Range;
@@ -8,13 +8,13 @@ use rustls_pki_types::CertificateDer;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-/// The longest certificate that is looked into; rustls takes no longer one in a handshake either.
+/// Maximum size of a certificate to parse. rustls has the same limit in handshakes.
 const MAX_CERTIFICATE_BYTES: usize = 64 << 10;
 
-/// The longest common name that is taken for one: X.509 allows 64 letters.
+/// Maximum size of a common name. X.509 allows 64 characters.
 const MAX_COMMON_NAME_BYTES: usize = 256;
 
-/// Reads one; `None` for what is none.
+/// Parses a DER certificate; `None` if invalid.
 pub(crate) fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
     let bytes = certificate.as_ref();
     if bytes.len() > MAX_CERTIFICATE_BYTES {
@@ -24,7 +24,7 @@ pub(crate) fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certi
     rest.is_empty().then_some(parsed)
 }
 
-/// From when to when a certificate is valid, in seconds since 1970.
+/// A certificate's validity period, in Unix seconds.
 #[must_use]
 pub fn validity(certificate: &CertificateDer<'_>) -> Option<Range<u64>> {
     let parsed = parse(certificate)?;
@@ -33,13 +33,13 @@ pub fn validity(certificate: &CertificateDer<'_>) -> Option<Range<u64>> {
     Some(seconds(validity.not_before.timestamp())..seconds(validity.not_after.timestamp()).saturating_add(1))
 }
 
-/// The public key of a certificate, with the name of its algorithm (`SubjectPublicKeyInfo`).
+/// A certificate's public key and algorithm, as DER `SubjectPublicKeyInfo`.
 #[must_use]
 pub fn public_key(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
     Some(parse(certificate)?.public_key().raw.to_vec())
 }
 
-/// The common name of the subject; none if there is no single one that is text.
+/// The subject's common name; `None` unless there is exactly one and it is a valid string.
 #[must_use]
 pub fn common_name(certificate: &CertificateDer<'_>) -> Option<Arc<str>> {
     let parsed = parse(certificate)?;
@@ -50,16 +50,16 @@ pub fn common_name(certificate: &CertificateDer<'_>) -> Option<Arc<str>> {
     is_valid.then(|| Arc::from(name))
 }
 
-/// The alternative names that say where somebody is.
+/// A certificate's DNS and IP subject alternative names (SANs).
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct SubjectAltNames {
-    /// Names, some with a `*` in front.
+    /// DNS names, which may start with a `*` wildcard.
     pub dns: Vec<String>,
-    /// Addresses.
+    /// IP addresses.
     pub addresses: Vec<IpAddr>,
 }
 
-/// `None` for what cannot be read.
+/// A certificate's subject alternative names; `None` if it cannot be parsed.
 #[must_use]
 pub fn subject_alt_names(certificate: &CertificateDer<'_>) -> Option<SubjectAltNames> {
     parse_alt_names(&parse(certificate)?)
@@ -85,7 +85,7 @@ fn address(bytes: &[u8]) -> Option<IpAddr> {
     v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }
 
-/// Whether it is for this name or address, by its alternative names. A `*` stands for one whole part of a name, the first.
+/// Whether the certificate's SANs match this hostname or IP address. A `*` matches exactly one leftmost label.
 #[must_use]
 pub fn matches_host(certificate: &CertificateDer<'_>, host: &str) -> bool {
     parse(certificate).is_some_and(|parsed| alt_names_match(&parsed, host))

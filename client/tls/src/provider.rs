@@ -1,4 +1,4 @@
-//! The cryptography: ring's, and the curves and hashes that it lacks.
+//! The rustls crypto provider: `ring`, plus the curves and hashes that it lacks.
 
 use std::sync::{Arc, LazyLock};
 
@@ -11,7 +11,7 @@ use crate::curves::{self, EXTRA_ALGORITHMS};
 
 type Algorithms = &'static [&'static dyn SignatureVerificationAlgorithm];
 
-/// What signatures are known by: ring's kinds and ours.
+/// All signature verification algorithms: those of `ring` plus our own.
 static ALL_ALGORITHMS: LazyLock<Vec<&'static dyn SignatureVerificationAlgorithm>> = LazyLock::new(|| {
     let from_ring = ring::default_provider().signature_verification_algorithms.all;
     from_ring
@@ -21,14 +21,14 @@ static ALL_ALGORITHMS: LazyLock<Vec<&'static dyn SignatureVerificationAlgorithm>
         .collect()
 });
 
-/// Which kinds the names in a handshake stand for. With TLS 1.2 a name tells the hash and not the curve.
+/// Maps TLS signature schemes to algorithms. In TLS 1.2 a scheme specifies the hash but not the curve.
 static BY_SCHEME: LazyLock<Vec<(SignatureScheme, Algorithms)>> = LazyLock::new(|| {
     let from_ring = ring::default_provider().signature_verification_algorithms.mapping;
     let own = (SignatureScheme::ECDSA_NISTP521_SHA512, curves::WITH_SHA512);
     from_ring.iter().copied().chain([own]).collect()
 });
 
-/// What rustls computes with.
+/// The crypto provider to use with rustls.
 #[must_use]
 pub fn provider() -> CryptoProvider {
     CryptoProvider {

@@ -1,4 +1,4 @@
-//! What is made of files, and made anew when they change.
+//! A value loaded from files and reloaded when they change.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
@@ -8,14 +8,14 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use tokio::time::Instant;
 
-/// The least time between two looks at the files. Who comes in between gets what was found then.
+/// Minimum interval between checks for changed files. Callers in between get the cached value.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// What tells one state of a file from another; `None` for one that is not there.
+/// A file's inode, size and mtime, for change detection; `None` if the file is missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamp(Option<(u64, u64, i64, i64)>);
 
-/// The states of some files.
+/// The current change-detection stamps of these files.
 #[must_use]
 pub fn stamps(files: &[PathBuf]) -> Vec<Stamp> {
     let stamp = |path: &PathBuf| {
@@ -38,7 +38,7 @@ struct FileStamps {
     stamps: Vec<Stamp>,
 }
 
-/// A value made of files.
+/// A reloadable value loaded from files.
 #[derive(Debug)]
 pub struct Reload<T> {
     files: Vec<PathBuf>,
@@ -47,12 +47,12 @@ pub struct Reload<T> {
 }
 
 impl<T: Send + Sync + 'static> Reload<T> {
-    /// Makes the first one.
+    /// Loads the initial value.
     ///
     /// # Errors
-    /// Those of what makes it.
+    /// Any error from `load`.
     pub fn new<E>(files: Vec<PathBuf>, load: impl FnOnce() -> Result<T, E>) -> Result<Reload<T>, E> {
-        // Before the files: what changes meanwhile is read again.
+        // Stat before reading, so that a concurrent change triggers a reload.
         let stamps = stamps(&files);
         let value = ArcSwap::from_pointee(load()?);
         let last_check = Mutex::new(FileStamps {
@@ -66,7 +66,7 @@ impl<T: Send + Sync + 'static> Reload<T> {
         })
     }
 
-    /// One that only [`Reload::set`] changes.
+    /// A value without backing files, which only [`Reload::set`] changes.
     #[must_use]
     pub fn fixed(value: T) -> Reload<T> {
         let never = FileStamps {
@@ -80,25 +80,25 @@ impl<T: Send + Sync + 'static> Reload<T> {
         }
     }
 
-    /// What is known now.
+    /// The current value.
     #[must_use]
     pub fn get(&self) -> Arc<T> {
         self.value.load_full()
     }
 
-    /// From now on it is this one, whatever the files hold.
+    /// Replaces the value, regardless of the files' contents.
     pub fn set(&self, value: T) {
         self.value.store(Arc::new(value));
     }
 
-    /// Whether it is time for another look, which may wait for a disk.
+    /// Whether the files are due for another check, which may block on disk I/O.
     #[must_use]
     pub fn is_due(&self) -> bool {
         !self.files.is_empty() && self.last_check().at.elapsed() >= CHECK_INTERVAL
     }
 
-    /// Makes it anew if the files changed, and says how that went. What cannot be used is told once, and leaves everything as
-    /// it was.
+    /// Reloads the value if the files changed, and returns the result. A load error is returned once and
+    /// keeps the old value.
     pub fn reload_if_changed<E>(&self, load: impl FnOnce() -> Result<T, E>) -> Option<Result<(), E>> {
         let mut last_check = self.last_check();
         if last_check.at.elapsed() < CHECK_INTERVAL {
@@ -114,7 +114,7 @@ impl<T: Send + Sync + 'static> Reload<T> {
     }
 
     fn last_check(&self) -> std::sync::MutexGuard<'_, FileStamps> {
-        // It is changed by whole values only.
+        // Lock poisoning is harmless: every update replaces whole values.
         self.last_check.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

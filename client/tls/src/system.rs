@@ -1,11 +1,11 @@
-//! The authorities that the system believes.
+//! Locates the system CA bundle.
 
 use std::path::PathBuf;
 
-/// Names another list than the system's, as for OpenSSL, Go and curl.
+/// Environment variable that overrides the CA bundle path, as in OpenSSL, Go and curl.
 pub const CA_BUNDLE_ENV: &str = "SSL_CERT_FILE";
 
-/// Where systems keep their list.
+/// CA bundle locations on common distributions.
 const CA_BUNDLE_PATHS: [&str; 5] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
@@ -14,7 +14,7 @@ const CA_BUNDLE_PATHS: [&str; 5] = [
     "/etc/ssl/cert.pem",
 ];
 
-/// The list, if there is one.
+/// The path of the system CA bundle, if there is one.
 #[must_use]
 pub fn system_ca_bundle() -> Option<PathBuf> {
     let from_env = std::env::var_os(CA_BUNDLE_ENV).filter(|path| !path.is_empty());

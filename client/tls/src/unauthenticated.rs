@@ -1,12 +1,12 @@
-//! Connections whose client has not proved who it is. At a limit the oldest one is closed, not the new one: a container shares the
-//! address of its host, and must not lock that host out with connections that it merely holds.
+//! Limits unauthenticated connections. At a limit the oldest is closed rather than the new one: a container
+//! shares its host's address and must not lock the host out by holding connections open.
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
 
 use tokio::sync::oneshot;
 
-/// Those of one listener, oldest first.
+/// A listener's unauthenticated connections, oldest first.
 #[derive(Debug)]
 pub struct UnauthenticatedConnections {
     per_address: usize,
@@ -14,12 +14,12 @@ pub struct UnauthenticatedConnections {
     open: VecDeque<(IpAddr, oneshot::Sender<()>)>,
 }
 
-/// Counts a connection as unidentified until it is dropped.
+/// Counts a connection as unauthenticated until dropped.
 #[derive(Debug)]
 pub struct PendingAuth(oneshot::Receiver<()>);
 
 impl UnauthenticatedConnections {
-    /// With the limits for one address, and for all.
+    /// Creates a tracker with a per-address limit and a total limit.
     #[must_use]
     pub fn new(per_address: usize, total: usize) -> Self {
         Self {
@@ -49,7 +49,7 @@ impl UnauthenticatedConnections {
 }
 
 impl PendingAuth {
-    /// Does the work that identifies the client. None if the connection has to make room first.
+    /// Runs the client's authentication. Returns `None` if the connection is evicted first.
     pub async fn run<T>(self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;

@@ -1,4 +1,4 @@
-//! Whom to believe.
+//! Certificate verification.
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -20,21 +20,21 @@ use webpki::RawPublicKeyEntity;
 use crate::chain::{self, CertPurpose, TrustConfig};
 use crate::names::{matches_host, parse};
 
-/// The authorities that are believed, and what they took back.
+/// Trusted CA certificates and their revocation lists.
 #[derive(Debug)]
 pub struct TrustedCas {
     certificates: Vec<CertificateDer<'static>>,
-    /// From when to when each is valid, in seconds since 1970.
+    /// The validity period of each CA, in Unix seconds.
     valid: Vec<Range<u64>>,
     revoked: Vec<CertificateRevocationListDer<'static>>,
     provider: Arc<CryptoProvider>,
 }
 
 impl TrustedCas {
-    /// Believes these.
+    /// Trusts these CA certificates.
     ///
     /// # Errors
-    /// One of them is no certificate.
+    /// If any certificate is invalid.
     pub fn new(
         certificates: Vec<CertificateDer<'static>>,
         provider: Arc<CryptoProvider>,
@@ -45,7 +45,7 @@ impl TrustedCas {
         Ok(Self::from_parsable(certificates, provider))
     }
 
-    /// Believes those of them that can be read: systems have old ones here and there.
+    /// Trusts the certificates that can be parsed and skips the rest, since system bundles contain legacy ones.
     #[must_use]
     pub fn from_parsable(
         certificates: Vec<CertificateDer<'static>>,
@@ -66,10 +66,10 @@ impl TrustedCas {
         }
     }
 
-    /// Certificates in these lists are not believed, nor is an authority without a current list.
+    /// Adds CRLs. Revoked certificates are then rejected, as are those whose CA has no current CRL.
     ///
     /// # Errors
-    /// One of them is no list.
+    /// If any CRL is invalid.
     pub fn with_crls(
         mut self,
         revoked: Vec<CertificateRevocationListDer<'static>>,
@@ -88,7 +88,7 @@ impl TrustedCas {
         }
     }
 
-    /// Those that are valid at a time, and how long that stays so.
+    /// The CAs that are valid at `now`, and the period during which that set stays the same.
     fn valid_at(&self, now: UnixTime) -> (RootCertStore, Range<u64>) {
         let now = now.as_secs();
         let mut roots = RootCertStore::empty();
@@ -116,7 +116,8 @@ impl TrustedCas {
         }
     }
 
-    /// What webpki refuses may be something that Go takes. What was revoked is not asked again.
+    /// Falls back to Go-compatible chain validation if webpki rejected the certificate, except for revocation
+    /// or a bad signature.
     fn verify_with_fallback(
         &self,
         webpki_result: Result<(), Error>,
@@ -136,7 +137,7 @@ impl TrustedCas {
         let Err(other) = chain::check(self.trust(), end_entity, intermediates, purpose, now) else {
             return Ok(());
         };
-        // It knows authorities that are not valid now.
+        // The fallback also sees expired and not-yet-valid CAs, so it can give a better error than "unknown issuer".
         let is_validity_error = matches!(
             other,
             Error::InvalidCertificate(CertificateError::Expired | CertificateError::NotValidYet)
@@ -149,7 +150,7 @@ impl TrustedCas {
     }
 }
 
-/// What was built of the authorities that are valid within some time.
+/// A verifier built from the currently valid CAs, cached until that set changes.
 #[derive(Debug)]
 struct CachedVerifier<V>(Mutex<Option<(Range<u64>, V)>>);
 
@@ -177,7 +178,7 @@ impl<V: Clone> CachedVerifier<V> {
     }
 }
 
-/// Looks at clients: each has to show a certificate of an authority.
+/// Requires each client to present a certificate from a trusted CA.
 #[derive(Debug)]
 pub struct CaClientVerifier {
     cas: Arc<TrustedCas>,
@@ -186,7 +187,7 @@ pub struct CaClientVerifier {
 }
 
 impl CaClientVerifier {
-    /// Those who know one of the authorities.
+    /// Creates a client verifier that trusts these CAs.
     #[must_use]
     pub fn new(cas: Arc<TrustedCas>) -> CaClientVerifier {
         let mut roots = RootCertStore::empty();
@@ -257,7 +258,7 @@ impl ClientCertVerifier for CaClientVerifier {
     }
 }
 
-/// Looks at servers: each has to show a certificate of an authority for the name that it is called by.
+/// Requires each server to present a certificate from a trusted CA that matches its hostname.
 #[derive(Debug)]
 pub struct CaServerVerifier {
     cas: Arc<TrustedCas>,
@@ -265,7 +266,7 @@ pub struct CaServerVerifier {
 }
 
 impl CaServerVerifier {
-    /// Those who know one of the authorities.
+    /// Creates a server verifier that trusts these CAs.
     #[must_use]
     pub fn new(cas: Arc<TrustedCas>) -> CaServerVerifier {
         CaServerVerifier {
@@ -303,7 +304,7 @@ impl ServerCertVerifier for CaServerVerifier {
                 .verify_server_cert(end_entity, intermediates, name, ocsp, now)
                 .map(drop)
         });
-        // Its own words about names are the best ones.
+        // On a hostname mismatch, skip the fallback and return webpki's more detailed error.
         let primary = match primary {
             Err(reason) if !matches_host(end_entity, &name.to_str()) => return Err(reason),
             primary => primary,
@@ -336,7 +337,7 @@ impl ServerCertVerifier for CaServerVerifier {
     }
 }
 
-/// Takes every server, as long as it owns what it shows.
+/// Accepts any server certificate, checking only that the server has its private key.
 #[derive(Debug)]
 pub struct InsecureVerifier(pub Arc<CryptoProvider>);
 
@@ -379,7 +380,7 @@ fn schemes(provider: &CryptoProvider) -> Vec<SignatureScheme> {
     provider.signature_verification_algorithms.supported_schemes()
 }
 
-/// The key of a certificate, of whatever version that is.
+/// The public key of a certificate of any X.509 version.
 fn key_of(end_entity: &CertificateDer<'_>) -> Result<SubjectPublicKeyInfoDer<'static>, Error> {
     let parsed = parse(end_entity).ok_or(CertificateError::BadEncoding)?;
     Ok(SubjectPublicKeyInfoDer::from(parsed.public_key().raw.to_vec()))
@@ -395,7 +396,7 @@ fn check_tls13_signature(
     verify_tls13_signature_with_raw_key(message, &key_of(end_entity)?, signed, supported)
 }
 
-/// A name in TLS 1.2 tells the hash; which curve it is stands in the certificate.
+/// In TLS 1.2 the signature scheme specifies only the hash; the curve comes from the certificate.
 fn check_tls12_signature(
     provider: &CryptoProvider,
     message: &[u8],

@@ -1,16 +1,16 @@
-//! Spellings of times. They are nanoseconds since 1970 in an `i64`, good until 2262.
+//! Formats and parses timestamps, which are Unix nanoseconds in an `i64` (valid until 2262).
 
 use time::OffsetDateTime;
 
 use crate::duration::nanoseconds;
 
-/// Docker's spelling of "never".
+/// The zero time, which Docker uses to mean "never".
 pub const NEVER: &str = "0001-01-01T00:00:00Z";
 
-/// As the name says.
+/// Nanoseconds in one second.
 pub const NANOS_PER_SECOND: i64 = 1_000_000_000;
 
-/// RFC 3339 without trailing zeros of the fraction; 0 is "never".
+/// Formats as RFC 3339 without trailing fractional zeros. 0 becomes Docker's zero time.
 #[must_use]
 pub fn render(nanos: i64) -> String {
     if nanos == 0 {
@@ -24,7 +24,7 @@ pub fn render(nanos: i64) -> String {
     format!("{digits}Z")
 }
 
-/// RFC 3339 with nine digits of fraction, as logs show it.
+/// Formats as RFC 3339 with nine fractional digits, as in container logs.
 #[must_use]
 pub fn render_fixed(nanos: i64) -> String {
     let Ok(time) = OffsetDateTime::from_unix_timestamp_nanos(i128::from(nanos)) else {
@@ -42,7 +42,7 @@ pub fn render_fixed(nanos: i64) -> String {
     )
 }
 
-/// RFC 3339 in whole seconds or with six digits of fraction, as RFC 5424 has it.
+/// Formats as RFC 3339 with whole seconds, or with microseconds as in RFC 5424.
 #[must_use]
 pub fn render_zulu(nanos: i64, micro: bool) -> String {
     let fixed = render_fixed(nanos);
@@ -50,7 +50,7 @@ pub fn render_zulu(nanos: i64, micro: bool) -> String {
     format!("{}Z", fixed.get(..length).unwrap_or(&fixed))
 }
 
-/// As programs write it for syslog: `Jan  2 15:04:05`, in UTC.
+/// Formats as a traditional syslog timestamp in UTC: `Jan  2 15:04:05`.
 #[must_use]
 pub fn render_stamp(nanos: i64) -> String {
     let time =
@@ -61,14 +61,14 @@ pub fn render_stamp(nanos: i64) -> String {
     format!("{month} {:>2} {hour:02}:{minute:02}:{second:02}", time.day())
 }
 
-/// Reads RFC 3339, as log files have it.
+/// Parses an RFC 3339 timestamp, as found in log files.
 #[must_use]
 pub fn parse_rfc3339(text: &str) -> Option<i64> {
     let time = OffsetDateTime::parse(text, &time::format_description::well_known::Rfc3339).ok()?;
     i64::try_from(time.unix_timestamp_nanos()).ok()
 }
 
-/// Reads `since` and `until`: `SECONDS`, `SECONDS.NANOS` or RFC 3339.
+/// Parses a `since` or `until` parameter: `SECONDS`, `SECONDS.NANOS` or RFC 3339.
 #[must_use]
 pub fn parse_moment(text: &str) -> Option<i64> {
     let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
@@ -84,11 +84,11 @@ pub fn parse_moment(text: &str) -> Option<i64> {
     }
 }
 
-/// Reads what people say about the past: a span before `now` such as `24h` or `1h30m`, a moment, or a date without its last
-/// parts, which is in UTC unless it has a zone.
+/// Parses a user-supplied time: a duration before `now` such as `24h` or `1h30m`, a timestamp, or a partial
+/// date (UTC unless it has a zone).
 #[must_use]
 pub fn parse_since(text: &str, now: i64) -> Option<i64> {
-    // 0 is a moment, not now.
+    // Treat `0` as the Unix epoch, not as a zero duration.
     if text != "0"
         && let Some(span) = nanoseconds(text)
     {
@@ -97,7 +97,7 @@ pub fn parse_since(text: &str, now: i64) -> Option<i64> {
     parse_moment(text).or_else(|| parse_date(text))
 }
 
-/// `2026-11-25`, `2026-11-25T10:30`, `2026-11-25T10:30+01:00`.
+/// Parses a partial date such as `2026-11-25`, `2026-11-25T10:30` or `2026-11-25T10:30+01:00`.
 fn parse_date(text: &str) -> Option<i64> {
     let (day, time) = text.split_once('T').unwrap_or((text, ""));
     let (clock, zone) = time.split_at(time.find(['Z', 'z', '+', '-']).unwrap_or(time.len()));

@@ -1,4 +1,4 @@
-//! What hosts that belong together tell each other, in the store below [`DIRECTORY`].
+//! Cluster state that hosts share through the store, under [`DIRECTORY`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,102 +6,102 @@ use serde::{Deserialize, Serialize};
 
 use crate::docker::ContainerSummary;
 
-/// Everything of the cluster. Only its hosts may touch it.
+/// The store directory for all cluster state. Only the cluster's hosts may access it.
 pub const DIRECTORY: &str = "/_berth/cluster";
 
-/// The fact of a host that reads encrypted backups and can replace the cluster's authority.
+/// Key in a host's `facts` that advertises support for encrypted backups and CA rotation.
 pub const SECRETS_FACT: &str = "secrets";
 
-/// The name of the cluster's socket, which lies beside that of the engine.
+/// File name of the cluster socket, in the same directory as the engine socket.
 pub const SOCKET: &str = "cluster.sock";
 
-/// The header by which a host shows the store that it is one.
+/// The header with which a cluster host authenticates to the store.
 pub const HOSTS_KEY: &str = "berth-hosts-key";
 
-/// The beginning of the reason in a [`PlacementRow`] that names the anonymous volumes which a move has left behind.
+/// Prefix of the [`PlacementRow`] reason that lists the anonymous volumes left behind when a container moved.
 pub const LEFT_DATA: &str = "the data of its anonymous volume";
 
-/// The version of these documents.
+/// Format version of the cluster records.
 pub const FORMAT: u32 = 1;
 
-/// `hosts/ID`: what a host is. It writes this itself.
+/// `hosts/ID`: a host's description, written by the host itself.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HostDocument {
-    /// The version of this document.
+    /// The record's format version.
     pub format: u32,
-    /// A random number in hexadecimal digits.
+    /// A random hexadecimal ID.
     pub id: String,
-    /// A label for people: that of the machine, unless another host had it first.
+    /// Display name: the machine's hostname, unless another host already uses it.
     pub name: String,
-    /// Where the other hosts reach it.
+    /// The address advertised to other hosts.
     pub address: String,
-    /// Its port for other hosts.
+    /// The port for connections from other hosts.
     pub port: u16,
     /// Berth's version.
     pub version: String,
-    /// Processors.
+    /// Number of CPUs.
     pub cpus: u32,
-    /// Bytes of memory.
+    /// Total memory in bytes.
     pub memory: u64,
-    /// Its store is a member of the cluster's, and not a gateway to it.
+    /// The host runs a store member rather than a gateway.
     pub is_member: bool,
-    /// When it joined, in seconds since 1970.
+    /// When the host joined, in Unix seconds.
     pub since: i64,
-    /// The labels that it was started with.
+    /// The labels that the host was started with.
     pub labels: BTreeMap<String, String>,
-    /// What constraints can ask for without a label: `architecture`, `kernelversion`, `operatingsystem` and the like.
+    /// Built-in attributes for placement constraints, such as `architecture`, `kernelversion` and `operatingsystem`.
     pub facts: BTreeMap<String, String>,
-    /// It creates the containers that the scheduler places on it. A host of an older version does not.
+    /// The host creates the containers scheduled on it. False for older versions.
     pub takes_containers: bool,
 }
 
-/// Whether a host gets containers.
+/// Whether containers are scheduled on a host.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Availability {
-    /// It gets new containers.
+    /// The host accepts new containers.
     #[default]
     Active,
-    /// It keeps its containers and gets no new ones.
+    /// The host keeps its containers but accepts no new ones.
     Pause,
-    /// Its containers move to other hosts.
+    /// The host's containers are moved to other hosts.
     Drain,
 }
 
-/// `settings/ID`: what an operator has said about a host.
+/// `settings/ID`: host settings configured by an operator.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HostSettings {
-    /// Whether it gets containers.
+    /// Whether containers are scheduled on the host.
     pub availability: Availability,
-    /// Labels, which count before those that it was started with.
+    /// Labels that override the host's startup labels.
     pub labels: BTreeMap<String, String>,
 }
 
-/// A change of [`HostSettings`].
+/// A partial update of [`HostSettings`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SettingsChange {
-    /// None leaves it as it is.
+    /// The new availability; `None` leaves it unchanged.
     pub availability: Option<Availability>,
-    /// Labels to set; one without a value is removed.
+    /// Labels to set; a `None` value removes the label.
     pub labels: BTreeMap<String, Option<String>>,
 }
 
-/// `strategy`: which of several hosts that fit gets a container.
+/// `strategy`: how the scheduler chooses among eligible hosts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Strategy {
-    /// The host with the fewest copies of it, and then the emptiest.
+    /// Prefer the host with the fewest replicas of the container, then the least loaded.
     #[default]
     Spread,
-    /// The fullest host.
+    /// Prefer the most loaded host.
     Binpack,
 }
 
 impl Strategy {
-    /// Its name.
+    /// The strategy's name.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -111,83 +111,84 @@ impl Strategy {
     }
 }
 
-/// What containers have taken of a host.
+/// Host resources reserved by containers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Reserved {
     /// Bytes of memory.
     pub memory: u64,
-    /// Billionths of a processor.
+    /// CPU in units of 10^-9 cores.
     pub nano_cpus: u64,
-    /// Ports of the host, as `80/tcp`.
+    /// Published host ports, such as `80/tcp`.
     pub ports: BTreeSet<String>,
 }
 
-/// What a host has beside containers.
+/// A host's images, volumes, networks and locally reserved resources.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Inventory {
-    /// The names of each image, by its id.
+    /// Image names by image ID.
     pub images: BTreeMap<String, Vec<String>>,
     /// Named volumes.
     pub volumes: BTreeSet<String>,
-    /// The name of each network that somebody has made, by its id.
+    /// Names of user-defined networks, by ID.
     pub networks: BTreeMap<String, String>,
-    /// What the running containers of the host's own socket have taken.
+    /// Resources reserved by running containers that were created through the engine socket rather than the
+    /// cluster socket.
     pub reserved: Reserved,
 }
 
-/// Where the cluster has put a container, and why; or why it has refused one.
+/// A container's placement and the scheduler's reasons, or why it could not be scheduled.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PlacementRow {
     /// The container's id.
     pub id: String,
-    /// Its name.
+    /// The container's name.
     pub name: String,
-    /// The name of its host; empty while it has none.
+    /// The name of the assigned host; empty if unassigned.
     pub host: String,
-    /// Its host has made it, and it is not on its way to another one.
+    /// The host has created the container, and no move is in progress.
     pub is_settled: bool,
-    /// Why it is on that host and not on others.
+    /// Why the scheduler chose this host over the others.
     pub reasons: Vec<String>,
-    /// What happens to it when its host is lost.
+    /// What happens to the container if its host is lost.
     pub fail_over: String,
-    /// What it waits for; empty if for nothing.
+    /// What the container is waiting for; empty if nothing.
     pub waits: String,
-    /// Why it stays on a host that it was asked to leave; empty if nobody asked.
+    /// Why a requested move off the host has not happened; empty if none was requested.
     pub stays: String,
-    /// Why the cluster has refused it; empty if it has not.
+    /// Why the cluster rejected the container; empty if it did not.
     pub refusal: String,
 }
 
-/// A move that would make the hosts more even.
+/// A container move that would rebalance the hosts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MoveRow {
-    /// The id of one of the containers.
+    /// The ID of one of the containers to move.
     pub id: String,
-    /// The names of all that move together.
+    /// The names of all containers that move together.
     pub names: Vec<String>,
-    /// The name of the host that has them.
+    /// The name of the source host.
     pub from: String,
-    /// The name of the host that would get them.
+    /// The name of the destination host.
     pub to: String,
 }
 
-/// `status/ID`: what runs on a host, and how busy it is. It is read when the host itself is silent.
+/// `status/ID`: a host's containers and load. Used when the host is unreachable.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HostStatus {
     /// All containers, as the engine lists them.
     pub containers: Vec<ContainerSummary>,
-    /// Processes that wanted to run, on average over a minute.
+    /// The one-minute load average.
     pub load: f64,
-    /// Bytes of memory that programs could still have.
+    /// Available memory in bytes.
     pub memory_free: u64,
-    /// When this was written, in seconds since 1970.
+    /// When this record was written, in Unix seconds.
     pub time: i64,
-    /// Its images, volumes and networks.
+    /// The host's images, volumes and networks.
     pub inventory: Inventory,
 }
 
@@ -195,98 +196,98 @@ pub struct HostStatus {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HostRow {
-    /// What it is.
+    /// The host's description.
     pub host: HostDocument,
-    /// It is the one that was asked.
+    /// This is the host that served the request.
     pub is_own: bool,
-    /// For how many seconds nothing was heard of it; `None` for one that is there.
+    /// Seconds since the host's last heartbeat; `None` if it is online.
     pub silent: Option<u64>,
-    /// Containers that run, and all.
+    /// Number of running containers.
     pub running: u64,
-    /// All containers.
+    /// Total number of containers.
     pub containers: u64,
     /// See [`HostStatus::load`].
     pub load: f64,
     /// See [`HostStatus::memory_free`].
     pub memory_free: u64,
-    /// Its store takes part in majorities; `None` where that is not known.
+    /// Whether the host's store is a voting member; `None` if unknown.
     pub has_vote: Option<bool>,
-    /// What an operator has said about it.
+    /// The host settings configured by an operator.
     pub settings: HostSettings,
 }
 
-/// What a host that joins may want beside an address and a token.
+/// A request to join a cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct JoinRequest {
-    /// Where this host listens for the others, `ADDRESS:PORT` or either.
+    /// The listen address for cluster traffic: `ADDRESS:PORT`, `ADDRESS` or `PORT`.
     pub listen_addr: String,
-    /// Where the others reach it, `ADDRESS`, `ADDRESS:PORT` or the name of an interface.
+    /// The address advertised to other hosts: `ADDRESS`, `ADDRESS:PORT` or an interface name.
     pub advertise_addr: String,
-    /// Ports of hosts of the cluster; those in the token unless given.
+    /// Addresses of existing cluster hosts; defaults to those in the token.
     pub remote_addrs: Vec<String>,
-    /// What `berth up` printed.
+    /// The join token printed by `berth up`.
     pub join_token: String,
-    /// The keys of this host's own store are written to the cluster's, where they are free.
+    /// Copy this host's existing keys into the cluster's store, skipping keys that already exist.
     pub keep_keys: bool,
-    /// The keys of this host's own store are left behind.
+    /// Join without copying this host's existing keys.
     pub drop_keys: bool,
 }
 
-/// `machines/NAME`: a host that `berth machine` has set up.
+/// `machines/NAME`: a host provisioned by `berth machine`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Machine {
-    /// Its name.
+    /// The machine's name.
     pub name: String,
-    /// The id that it has as a host.
+    /// The machine's host ID in the cluster.
     pub host: String,
-    /// Where docker's clients reach it.
+    /// The address that Docker clients connect to.
     pub address: String,
-    /// The port of its engine.
+    /// The engine's API port.
     pub engine_port: u16,
-    /// Names and addresses in its engine's certificate.
+    /// The hostnames and IP addresses in the engine's certificate.
     pub names: Vec<String>,
-    /// The folder with its settings and certificates.
+    /// The directory with the machine's settings and certificates.
     pub settings: String,
-    /// How it is reached.
+    /// The driver used to access the machine.
     pub driver: MachineDriver,
 }
 
-/// How a machine is reached.
+/// The driver that runs and accesses a machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "lowercase")]
 pub enum MachineDriver {
-    /// By ssh.
+    /// An existing machine, accessed over SSH.
     Generic {
-        /// What ssh is told.
+        /// SSH connection settings.
         ssh: SshAccess,
     },
-    /// It is in namespaces of another host.
+    /// A machine that runs in Linux namespaces on another host.
     Local {
-        /// The id of that host.
+        /// The ID of the host that runs the machine.
         owner: String,
-        /// The folder there with all its files.
+        /// The directory on the owner host with the machine's files.
         folder: String,
     },
-    /// It is a virtual machine on another host, and reached by ssh from there.
+    /// A QEMU virtual machine on another host, accessed over SSH from that host.
     Qemu {
-        /// The id of that host.
+        /// The ID of the host that runs the VM.
         owner: String,
-        /// The folder there with its disk and its keys.
+        /// The directory on the owner host with the VM's disk and keys.
         folder: String,
-        /// What ssh is told.
+        /// SSH connection settings.
         ssh: SshAccess,
-        /// Its memory, in MiB.
+        /// The VM's memory in MiB.
         memory: u32,
-        /// Its processors.
+        /// Number of virtual CPUs.
         cpus: u16,
-        /// They are emulated, also where there is KVM.
+        /// Use CPU emulation even if KVM is available.
         is_emulated: bool,
     },
 }
 
 impl MachineDriver {
-    /// The id of the host that the machine runs on, and its folder there; none for one that stands by itself.
+    /// The ID of the host that runs the machine and the machine's directory there; `None` for a standalone machine.
     #[must_use]
     pub fn home(&self) -> Option<(&str, &str)> {
         match self {
@@ -295,7 +296,7 @@ impl MachineDriver {
         }
     }
 
-    /// What `--driver` calls it.
+    /// The driver's name, as passed to `--driver`.
     #[must_use]
     pub fn name(&self) -> &'static str {
         match self {
@@ -306,18 +307,18 @@ impl MachineDriver {
     }
 }
 
-/// What ssh is told; it chooses what is empty by itself.
+/// SSH connection settings. Empty fields use the defaults of `ssh`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SshAccess {
-    /// An address, or a name.
+    /// An IP address or hostname.
     pub destination: String,
-    /// The user.
+    /// The SSH user.
     pub user: String,
-    /// The port.
+    /// The SSH port.
     pub port: Option<u16>,
-    /// The path of a private key, on the host that has made the machine.
+    /// Path of the private key on the host that created the machine.
     pub key: String,
-    /// The same of a file with settings.
+    /// Path of an SSH config file on the host that created the machine.
     pub config: String,
 }

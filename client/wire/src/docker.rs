@@ -1,11 +1,11 @@
-//! The documents of the Docker Engine API, tolerant of `null` and of absent fields as its clients are.
+//! JSON types of the Docker Engine API. Like Docker's clients, they tolerate `null` and missing fields.
 //!
-//! Field names are Docker's own (in snake case), so the fields carry no comments unless their meaning surprises.
+//! Field names are Docker's (in snake case), so only surprising fields are documented.
 
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Declares a document: Docker's spelling of the names, every field optional, `null` the same as absent.
+/// Declares a Docker API struct: `PascalCase` JSON names, all fields optional, and `null` treated as missing.
 macro_rules! document {
     ($($(#[$meta:meta])* pub struct $name:ident { $($(#[$field_meta:meta])* pub $field:ident: $ty:ty,)* })*) => {$(
         $(#[$meta])*
@@ -21,7 +21,7 @@ macro_rules! document {
 
         impl<'de> serde::Deserialize<'de> for $name {
             fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-                // Options cost a fraction of the code of `deserialize_with`, which declares two types for each field.
+                // `Option` fields generate far less code than `deserialize_with`, which declares two types per field.
                 #[derive(Default, serde::Deserialize)]
                 #[serde(rename_all = "PascalCase", default)]
                 struct $name {
@@ -86,7 +86,7 @@ pub use volume::{
     FileChange, PathStat, PruneVolumesResponse, VolumeCreate, VolumeList, VolumeResource, VolumeUsage,
 };
 
-/// The value of a `PathSet`: an empty object, whatever the client wrote there.
+/// The value type of a `PathSet`. Serializes as `{}` and ignores its input when deserializing.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Empty;
 
@@ -108,7 +108,7 @@ pub type PathSet = std::collections::BTreeMap<String, Empty>;
 /// Reads `null` as the default value of the type.
 ///
 /// # Errors
-/// What is neither `null` nor of the type.
+/// If the value is neither `null` nor a valid `T`.
 pub fn nullable<'de, D, T>(deserializer: D) -> Result<T, D::Error>
 where
     D: Deserializer<'de>,
@@ -117,7 +117,7 @@ where
     Option::<T>::deserialize(deserializer).map(Option::unwrap_or_default)
 }
 
-/// Writes an empty list or map as `null`, which is what clients read from Docker there.
+/// Serializes an empty list or map as `null`, as Docker does.
 pub(crate) fn null_if_empty<'a, S, T>(value: &'a T, serializer: S) -> Result<S::Ok, S::Error>
 where
     S: Serializer,
@@ -134,7 +134,7 @@ where
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
 pub struct Words(
-    /// The words; one string makes one word.
+    /// The arguments. A single string becomes one argument.
     pub Vec<String>,
 );
 

@@ -1,6 +1,6 @@
-//! Lengths of time as Go writes them, and with it docker and etcdctl: `1h30m`, `1.5s`, `500ms`.
+//! Parses Go-style durations, as used by docker and etcdctl: `1h30m`, `1.5s`, `500ms`.
 
-/// Units before those that they begin with, and their nanoseconds.
+/// Units and their length in nanoseconds. Matched by prefix, so `ms` must come before `m`.
 const UNITS: [(&str, i128); 8] = [
     ("ns", 1),
     ("us", 1_000),
@@ -12,11 +12,11 @@ const UNITS: [(&str, i128); 8] = [
     ("h", 3_600_000_000_000),
 ];
 
-/// More digits are none of a length that fits.
+/// Maximum digits in a number; more could overflow.
 const MAX_DIGITS: usize = 18;
 
-/// Reads numbers with units, one after the other; 0 needs none. `None` for any other text, also for what is negative or longer
-/// than 292 years.
+/// Parses a sequence of numbers with units; `0` needs no unit. Returns `None` if the input is invalid,
+/// negative or longer than 292 years.
 #[must_use]
 pub fn nanoseconds(text: &str) -> Option<i64> {
     let text = text.strip_prefix('+').unwrap_or(text);
@@ -36,7 +36,7 @@ pub fn nanoseconds(text: &str) -> Option<i64> {
             return None;
         }
         let scale = 10_i128.pow(u32::try_from(fraction.len()).ok()?);
-        // A zero in front makes a number of no digits, too.
+        // Prepend a zero so that an empty string parses as 0.
         let digits = |text: &str| format!("0{text}").parse::<i128>().ok();
         sum += digits(whole)? * unit_nanos + digits(fraction)? * unit_nanos / scale;
         rest = after.strip_prefix(unit)?;

@@ -1,16 +1,16 @@
-//! The documents of the keys API.
+//! JSON types of the etcd v2 API.
 
 use serde::{Deserialize, Serialize};
 
-/// What happened to a key, or what is there.
+/// The result of a read or write, or a watch event.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Event {
     /// `get`, `set`, `create`, `update`, `delete`, `compareAndSwap`, `compareAndDelete`, `expire`.
     pub action: String,
-    /// The node as it is now.
+    /// The node's current state.
     pub node: Node,
-    /// The node as it was before.
+    /// The node's previous state.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prev_node: Option<Node>,
 }
@@ -19,48 +19,48 @@ pub struct Event {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Node {
-    /// The absolute key; the root has none.
+    /// The absolute key; empty for the root.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub key: String,
-    /// The value of a file.
+    /// The key's value; absent for directories.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
-    /// A directory.
+    /// Whether the node is a directory.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub dir: bool,
-    /// When it goes, RFC 3339 in UTC.
+    /// Expiry time, in RFC 3339 and UTC.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expiration: Option<String>,
-    /// Seconds until it goes, rounded up.
+    /// Seconds until expiry, rounded up.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl: Option<i64>,
-    /// What a directory holds.
+    /// A directory's children.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<Node>,
     /// The index of the last change.
     #[serde(skip_serializing_if = "is_zero")]
     pub modified_index: u64,
-    /// The index of the creation.
+    /// The index at which the node was created.
     #[serde(skip_serializing_if = "is_zero")]
     pub created_index: u64,
 }
 
-/// Why the store refused.
+/// The body of a keys API error response.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ErrorBody {
-    /// The number of the error.
+    /// The etcd error code.
     pub error_code: u16,
-    /// What the number means.
+    /// The error message.
     pub message: String,
-    /// What it is about: the key, as a rule.
+    /// Usually the affected key.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub cause: String,
     /// The store's index.
     pub index: u64,
 }
 
-/// The answer of `/version`.
+/// The response to `/version`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Version {
@@ -70,7 +70,7 @@ pub struct Version {
     pub etcdcluster: String,
 }
 
-/// The answer of `/health`.
+/// The response to `/health`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Health {
@@ -78,7 +78,7 @@ pub struct Health {
     pub health: String,
 }
 
-/// The answer of `/v2/members`.
+/// The response to `/v2/members`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MembersBody {
@@ -90,19 +90,19 @@ pub struct MembersBody {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Member {
-    /// Its id in hexadecimal digits.
+    /// The member ID in hexadecimal.
     pub id: String,
-    /// Its name.
+    /// The member's name.
     pub name: String,
-    /// Where the other members reach it.
+    /// The URLs that other members connect to.
     #[serde(rename = "peerURLs")]
     pub peer_urls: Vec<String>,
-    /// Where clients reach it.
+    /// The URLs that clients connect to.
     #[serde(rename = "clientURLs")]
     pub client_urls: Vec<String>,
 }
 
-/// The answer of `/berth/members`, which etcd does not have.
+/// The response to `/berth/members`, a Berth extension.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StandingsBody {
@@ -110,84 +110,84 @@ pub struct StandingsBody {
     pub members: Vec<Standing>,
 }
 
-/// A member and what it is among the others.
+/// A member with its leader and learner status.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Standing {
-    /// The member, as etcd's list has it.
+    /// The fields of etcd's member list entry.
     #[serde(flatten)]
     pub member: Member,
-    /// It leads, as far as the member that was asked knows.
+    /// Whether this is the leader, according to the responding member.
     #[serde(rename = "isLeader")]
     pub is_leader: bool,
-    /// It receives everything, but has no vote yet.
+    /// Whether this is a learner, which replicates the log but does not vote yet.
     #[serde(rename = "isLearner")]
     pub is_learner: bool,
 }
 
-/// A user, by the names of its roles.
+/// A user with its role names.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct User {
-    /// Its name.
+    /// The user name.
     pub user: String,
-    /// Its roles.
+    /// The user's role names.
     pub roles: Vec<String>,
 }
 
-/// What is to become of a user.
+/// A request to create or update a user.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct UserChange {
-    /// Its name.
+    /// The user name.
     pub user: String,
-    /// Its password; an existing user keeps the old one if it is empty.
+    /// The new password. If empty, an existing user keeps the old one.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub password: String,
-    /// Roles to add.
+    /// Roles to grant.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub grant: Vec<String>,
-    /// Roles to take away.
+    /// Roles to revoke.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub revoke: Vec<String>,
 }
 
-/// A role and what it permits.
+/// A role and its permissions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Role {
-    /// Its name.
+    /// The role name.
     pub role: String,
-    /// What it permits.
+    /// The role's permissions.
     pub permissions: Permissions,
 }
 
-/// What is to become of a role.
+/// A request to update a role.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct RoleChange {
-    /// Its name.
+    /// The role name.
     pub role: String,
-    /// What to add.
+    /// Permissions to grant.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub grant: Option<Permissions>,
-    /// What to take away.
+    /// Permissions to revoke.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub revoke: Option<Permissions>,
 }
 
-/// What a role permits.
+/// A role's permissions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Permissions {
-    /// On keys.
+    /// Permissions on keys.
     pub kv: KeyPermissions,
 }
 
-/// Patterns of keys: a key, or a beginning of keys with a `*` behind it. A list that was never filled is none.
+/// Key patterns: an exact key, or a prefix followed by `*`. A list that was never set is `None`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct KeyPermissions {
-    /// What may be read and watched.
+    /// Keys that may be read and watched.
     pub read: Option<Vec<String>>,
-    /// What may be written and removed.
+    /// Keys that may be written and deleted.
     pub write: Option<Vec<String>>,
 }
 

@@ -1,26 +1,26 @@
-//! A failure as text: answers, records and logs keep no more of it.
+//! Formats errors as strings for responses, stored records and logs.
 
 use std::error::Error;
 use std::io;
 use std::sync::OnceLock;
 
-/// Says what is missing on a disk that is full though it has space.
+/// Hook that explains a disk-full error when the disk still has free space, such as running out of inodes.
 static DISK_FULL_HOOK: OnceLock<fn() -> Option<String>> = OnceLock::new();
 
-/// Words of the kernel, and of ours, for a full disk.
+/// Substrings of the kernel's and Berth's disk-full messages.
 const DISK_FULL_MESSAGES: [&str; 3] = [
     "o space left on device",
     "no room on the disk",
     "the disk is full",
 ];
 
-/// From now on [`explained`] asks this function.
+/// Installs the hook that [`explained`] calls for disk-full errors.
 pub fn explain_full_disks(hook: fn() -> Option<String>) {
-    // Who asked first is asked.
+    // The first hook installed wins.
     let _ = DISK_FULL_HOOK.set(hook);
 }
 
-/// The text of a failure for people. One that tells of a full disk also says what is missing there, if that is not space.
+/// Appends the actual cause to a disk-full error message if it is something other than free space.
 #[must_use]
 pub fn explained(text: String) -> String {
     let is_full = DISK_FULL_MESSAGES.iter().any(|message| text.contains(message));
@@ -34,7 +34,8 @@ pub fn explained(text: String) -> String {
     }
 }
 
-/// An error with all its causes in one line. The kernel's are in small letters and without their numbers, as the others are.
+/// Formats an error and all its sources on one line. OS errors are lowercased and lose their errno, to match
+/// other messages.
 #[must_use]
 pub fn chain(error: &(dyn Error + 'static)) -> String {
     let mut texts = Vec::new();
@@ -92,7 +93,7 @@ mod tests {
         );
         let own = io::Error::other("Berth's own");
         assert_eq!(chain(&Outer(own)), "the log cannot grow: Berth's own");
-        // Of a disk that has space people hear what it lacks, once.
+        // The explanation for a disk-full error is appended only once.
         explain_full_disks(|| Some("no free inodes".to_owned()));
         let message = chain(&full());
         assert_eq!(message, "no space left on device: no free inodes");

@@ -1,4 +1,4 @@
-//! What travels between Berth and its clients: encode and decode, nothing else.
+//! Wire types shared by Berth and its clients. Contains only encoding and decoding.
 #![forbid(unsafe_code)]
 
 pub mod clock;

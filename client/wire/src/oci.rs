@@ -1,4 +1,4 @@
-//! The documents of registries and of image layouts: OCI's, and Docker's older ones, which say the same.
+//! JSON types for registries and image layouts: the OCI formats and their older Docker equivalents.
 
 use std::collections::BTreeMap;
 
@@ -6,93 +6,93 @@ use serde::{Deserialize, Serialize};
 
 use crate::docker::nullable;
 
-/// The longest manifest or configuration that is read.
+/// Maximum size of a manifest or image config, in bytes.
 pub const MAX_DOCUMENT: usize = 4 * 1024 * 1024;
 
-/// The most layers that an image may have; overlay's own limit is above it.
+/// Maximum layers per image, which is below the overlayfs limit.
 pub const MAX_LAYERS: usize = 127;
 
-/// A manifest of Docker's second kind.
+/// Media type of a Docker schema 2 manifest.
 pub const DOCKER_MANIFEST: &str = "application/vnd.docker.distribution.manifest.v2+json";
-/// Docker's list of manifests by platform.
+/// Media type of a Docker multi-platform manifest list.
 pub const DOCKER_LIST: &str = "application/vnd.docker.distribution.manifest.list.v2+json";
-/// The configuration that a manifest of Docker's names.
+/// Media type of a Docker image config.
 pub const DOCKER_CONFIG: &str = "application/vnd.docker.container.image.v1+json";
-/// A layer that a manifest of Docker's names.
+/// Media type of a Docker image layer.
 pub const DOCKER_LAYER: &str = "application/vnd.docker.image.rootfs.diff.tar.gzip";
-/// A manifest of OCI.
+/// Media type of an OCI manifest.
 pub const OCI_MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
-/// OCI's list of manifests by platform.
+/// Media type of an OCI multi-platform image index.
 pub const OCI_INDEX: &str = "application/vnd.oci.image.index.v1+json";
-/// The configuration that a manifest of OCI names.
+/// Media type of an OCI image config.
 pub const OCI_CONFIG: &str = "application/vnd.oci.image.config.v1+json";
-/// A layer, compressed by gzip, that a manifest of OCI names.
+/// Media type of a gzip-compressed OCI layer.
 pub const OCI_LAYER_GZIP: &str = "application/vnd.oci.image.layer.v1.tar+gzip";
-/// The same, compressed by zstd.
+/// Media type of a zstd-compressed OCI layer.
 pub const OCI_LAYER_ZSTD: &str = "application/vnd.oci.image.layer.v1.tar+zstd";
-/// The same, not compressed.
+/// Media type of an uncompressed OCI layer.
 pub const OCI_LAYER: &str = "application/vnd.oci.image.layer.v1.tar";
 
-/// What names a blob: its kind, its digest, its length.
+/// A reference to a blob: media type, digest and size.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Descriptor {
-    /// Its kind.
+    /// The blob's media type.
     #[serde(deserialize_with = "nullable")]
     pub media_type: String,
-    /// `sha256:` and 64 digits.
+    /// `sha256:` followed by 64 hex digits.
     pub digest: String,
-    /// Its length in bytes.
+    /// The blob's size in bytes.
     pub size: u64,
-    /// Where else it is to be had; nobody is asked there.
+    /// Alternative download URLs. Berth never fetches from them.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "Vec::is_empty")]
     pub urls: Vec<String>,
-    /// The platform that a manifest in a list is for.
+    /// The platform of a manifest in an index.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub platform: Option<Platform>,
-    /// What else is said about it.
+    /// Arbitrary metadata about the blob.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "BTreeMap::is_empty")]
     pub annotations: BTreeMap<String, String>,
 }
 
-/// What an image runs on, in the spelling of Go.
+/// An image's target platform, using Go's `GOOS` and `GOARCH` names.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Platform {
-    /// The processor.
+    /// The CPU architecture.
     #[serde(deserialize_with = "nullable")]
     pub architecture: String,
-    /// The system.
+    /// The operating system.
     #[serde(deserialize_with = "nullable")]
     pub os: String,
-    /// The kind of the processor, such as `v7`.
+    /// The CPU variant, such as `v7`.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "String::is_empty")]
     pub variant: String,
 }
 
-/// An image: its configuration and its layers, the lowest first.
+/// An image manifest: the config and the layers, base layer first.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Manifest {
     /// Always 2.
     pub schema_version: u32,
-    /// Its own kind.
+    /// The manifest's media type.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "String::is_empty")]
     pub media_type: String,
-    /// The configuration.
+    /// The image config blob.
     pub config: Descriptor,
     /// The layers.
     #[serde(deserialize_with = "nullable")]
     pub layers: Vec<Descriptor>,
 }
 
-/// Manifests by platform, or all that a layout holds.
+/// An image index: one manifest per platform, or all manifests of an image layout.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Index {
     /// Always 2.
     pub schema_version: u32,
-    /// Its own kind.
+    /// The index's media type.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "String::is_empty")]
     pub media_type: String,
     /// The manifests.
@@ -101,7 +101,7 @@ pub struct Index {
 }
 
 impl Index {
-    /// The manifest for Linux on a processor, in the spelling of Go; else the first one that names no platform.
+    /// The manifest for Linux on this `GOARCH` architecture, or else the first one without a platform.
     #[must_use]
     pub fn for_platform(&self, architecture: &str) -> Option<&Descriptor> {
         let find = |os: &str, architecture: &str| {
@@ -114,7 +114,7 @@ impl Index {
     }
 }
 
-/// Whether a text is a digest that is dealt with: `sha256:` and 64 small hexadecimal digits.
+/// Whether a string is a supported digest: `sha256:` followed by 64 lowercase hex digits.
 #[must_use]
 pub fn is_digest(text: &str) -> bool {
     const DIGITS: usize = 64;

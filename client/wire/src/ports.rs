@@ -1,24 +1,24 @@
-//! Ports as people write them: published ones, ranges of ports, addresses of the host.
+//! Parses `--expose` and `--publish` port specifications, including ranges and host addresses.
 
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 use crate::docker::{Empty, PathSet, PortBinding, PortMap};
 
-/// Ports of a request.
+/// The exposed and published ports of a create request.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Ports {
-    /// Those that the container has.
+    /// Ports that the container exposes.
     pub exposed: PathSet,
-    /// Those that lead there from the host.
+    /// Host ports mapped to container ports.
     pub bindings: PortMap,
 }
 
 impl Ports {
-    /// Adds `PORT[/PROTO]`, or a range of them.
+    /// Exposes `PORT[/PROTO]`, where `PORT` may be a range.
     ///
     /// # Errors
-    /// Why the text is no port.
+    /// If the port specification is invalid.
     pub fn expose(&mut self, text: &str) -> Result<(), &'static str> {
         let (range, protocol) = protocol(text)?;
         for port in self::range(range)? {
@@ -27,10 +27,10 @@ impl Ports {
         Ok(())
     }
 
-    /// Adds `[IP:][HOST:]PORT[/PROTO]`, where an IPv6 address stands in brackets.
+    /// Publishes `[IP:][HOST:]PORT[/PROTO]`. An IPv6 address must be in brackets.
     ///
     /// # Errors
-    /// Why the text is none.
+    /// If the port specification is invalid.
     pub fn publish(&mut self, text: &str) -> Result<(), &'static str> {
         let (rest, protocol) = protocol(text)?;
         let (rest, container) = rest
@@ -42,12 +42,12 @@ impl Ports {
         };
         let address = address.trim_start_matches('[').trim_end_matches(']');
         if !address.is_empty() && address.parse::<IpAddr>().is_err() {
-            return Err("the address of the host is no IP address");
+            return Err("the host address is not an IP address");
         }
         let container = range(container)?;
         let host: Vec<String> = match host {
             "" => container.clone().map(|_| String::new()).collect(),
-            // One port of the container at any free one of the range.
+            // A single container port is published on any free host port in the range.
             host if container.clone().count() == 1 => {
                 range(host)?;
                 vec![host.to_owned()]

@@ -1,34 +1,34 @@
-//! Prometheus' text format: what `/metrics` of the store and of the engine answer.
+//! The Prometheus text format, served at `/metrics` by the store and the engine.
 
 use std::fmt::{Display, Write as _};
 
-/// The format's name in `Content-Type`.
+/// The `Content-Type` of the Prometheus text format.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Families of samples, one after the other.
+/// A metrics page, built one metric family at a time.
 #[derive(Debug, Default)]
 pub struct Page(String);
 
 impl Page {
-    /// A family of one sample that goes up and down.
+    /// Writes a gauge with a single sample.
     pub fn gauge(&mut self, name: &str, help: &str, value: impl Display) {
         self.head("gauge", name, help);
         self.sample(name, &[], value);
     }
 
-    /// A family of one sample that only grows.
+    /// Writes a counter with a single sample.
     pub fn counter(&mut self, name: &str, help: &str, value: impl Display) {
         self.head("counter", name, help);
         self.sample(name, &[], value);
     }
 
-    /// Begins a family; its samples follow.
+    /// Writes the `HELP` and `TYPE` lines that start a metric family.
     pub fn head(&mut self, kind: &str, name: &str, help: &str) {
         // Writing to a string does not fail.
         let _ = write!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
     }
 
-    /// A sample of the family that was begun last.
+    /// Writes a sample of the current metric family.
     pub fn sample(&mut self, name: &str, labels: &[(&str, &str)], value: impl Display) {
         self.0.push_str(name);
         for (at, (label, label_value)) in labels.iter().enumerate() {
@@ -43,8 +43,8 @@ impl Page {
         let _ = writeln!(self.0, "{end} {value}");
     }
 
-    /// The samples of a histogram of times, which are in microseconds. The first count is of those up to `first`, each further
-    /// one of those up to twice as long, and the last one of all that took longer.
+    /// Writes a duration histogram from values in microseconds. The first bucket's upper bound is `first`,
+    /// each following one doubles it, and the last is `+Inf`.
     pub fn times(&mut self, name: &str, labels: &[(&str, &str)], first: u64, sum: u64, counts: &[u64]) {
         let bucket = format!("{name}_bucket");
         let mut cumulative = 0;
@@ -61,7 +61,7 @@ impl Page {
         self.sample(&format!("{name}_count"), labels, cumulative);
     }
 
-    /// When the certificates of ports end, in seconds since 1970; nothing where there are none.
+    /// Writes each listener's certificate expiry in Unix seconds. Writes nothing if there are no certificates.
     pub fn certificate_ends<'a>(&mut self, expiries: impl IntoIterator<Item = (&'a str, i64)>) {
         let name = "berth_certificate_end_seconds";
         for (at, (port, seconds)) in expiries.into_iter().enumerate() {
@@ -69,21 +69,21 @@ impl Page {
                 self.head(
                     "gauge",
                     name,
-                    "When the certificate of a port ends, in seconds since 1970.",
+                    "Expiry time of a port's certificate, in Unix seconds.",
                 );
             }
             self.sample(name, &[("port", port)], seconds);
         }
     }
 
-    /// The finished text.
+    /// Returns the rendered page.
     #[must_use]
     pub fn into_text(self) -> String {
         self.0
     }
 }
 
-/// Microseconds as seconds, without zeros at the end.
+/// Formats microseconds as seconds, without trailing zeros.
 #[must_use]
 pub fn seconds(micros: u64) -> String {
     let text = format!("{}.{:06}", micros / 1_000_000, micros % 1_000_000);
@@ -129,7 +129,7 @@ wait_seconds_bucket{to="x",le="0.002"} 2
 wait_seconds_bucket{to="x",le="+Inf"} 3
 wait_seconds_sum{to="x"} 0.0045
 wait_seconds_count{to="x"} 3
-# HELP berth_certificate_end_seconds When the certificate of a port ends, in seconds since 1970.
+# HELP berth_certificate_end_seconds Expiry time of a port's certificate, in Unix seconds.
 # TYPE berth_certificate_end_seconds gauge
 berth_certificate_end_seconds{port="clients"} 7
 berth_certificate_end_seconds{port="members"} 8

@@ -1,61 +1,61 @@
-//! What is told of a container or a process that is to be found in the store: where it is reached, and whether it is healthy.
+//! Service discovery data for a container or process: its addresses and health.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// All containers that are told of, in the order of their ids. Those that have not changed are the same as in the list before.
+/// All registered containers, sorted by ID. Unchanged entries share their `Arc` with the previous list.
 pub type Registrations = Arc<Vec<Arc<Registration>>>;
 
-/// A container with ports that runs or is started again, also when it is not to be found. The whole list is published at
-/// every change. One that is started again keeps its place in it for a moment.
+/// A running or restarting container with ports, whether or not it is discoverable. The whole list is
+/// published on every change. A restarting container stays in the list for a short time.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Registration {
-    /// The full id.
+    /// The full container ID.
     pub container_id: String,
-    /// The name without a slash.
+    /// The container name, without the leading slash.
     pub name: String,
-    /// The image as the client named it.
+    /// The image name as given by the client.
     pub image: String,
-    /// Those of its variables that begin with `SERVICE_`. Others may hold secrets, and are not told.
+    /// Environment variables starting with `SERVICE_`. Others are excluded because they may contain secrets.
     pub service_variables: BTreeMap<String, String>,
     /// All labels.
     pub labels: BTreeMap<String, String>,
-    /// Its exposed and published ports.
+    /// The container's exposed and published ports.
     pub endpoints: Vec<RegisteredPort>,
-    /// Whether it is to be found.
+    /// The health state, which determines whether the container is discoverable.
     pub state: InstanceState,
-    /// Why not, in words that may have some of the container's own; empty for one that is.
+    /// Why the container is not discoverable; empty if it is. May include output from the container.
     pub reason: String,
-    /// When that state began, in RFC 3339.
+    /// When the container entered this state, in RFC 3339 format.
     pub since: String,
 }
 
 impl Registration {
-    /// Whoever asks for its service is sent there.
+    /// Whether service lookups return this container.
     #[must_use]
     pub fn is_found(&self) -> bool {
         self.state == InstanceState::Healthy
     }
 }
 
-/// Whether a container is to be found, or why not.
+/// Whether a container is discoverable, and if not, why.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum InstanceState {
-    /// No check has succeeded yet, or it waits for its next start.
+    /// No health check has passed yet, or the container is waiting to restart.
     Starting,
-    /// It is to be found: its checks succeed, or it has none.
+    /// Discoverable: the health checks pass, or there are none.
     #[default]
     Healthy,
-    /// Its checks fail.
+    /// The health checks fail.
     Unhealthy,
-    /// Its processes stand still.
+    /// The container is paused.
     Paused,
-    /// It is about to be stopped; its connections have time to end.
+    /// The container is about to stop, and open connections get time to finish.
     Draining,
 }
 
 impl InstanceState {
-    /// As documents spell it.
+    /// The state's name in instance documents.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -75,8 +75,8 @@ pub struct RegisteredPort {
     pub port: u16,
     /// `tcp`, `udp` or `sctp`.
     pub protocol: String,
-    /// Where it answers: the container's own `ip:port`; none if it has no network but the host's, or does not run now.
+    /// The container's own `ip:port`; `None` if it uses the host network or is not running.
     pub address: Option<String>,
-    /// Where it is published on the host, `ip:port`, if it is.
+    /// The host `ip:port`, if the port is published.
     pub published: Option<String>,
 }

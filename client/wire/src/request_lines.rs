@@ -1,25 +1,26 @@
-//! Request lines as small clients write them: with characters in the target that should be written as `%22` and the like, a
-//! filter in JSON for example. HTTP libraries refuse these before anybody can answer, and give no reason.
+//! Percent-encodes illegal characters in HTTP request targets, such as the raw JSON filters that simple
+//! clients send. HTTP libraries would otherwise reject such requests before any handler runs, without giving
+//! a reason.
 
-/// The longest part of a header that is looked at.
+/// Maximum bytes of a header line that are inspected.
 const MAX_INSPECTED_BYTES: usize = 128;
 
-/// What the next byte of a connection belongs to.
+/// The part of the request that the next byte belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ParseState {
     RequestLine,
     Header,
-    /// So many bytes are left.
+    /// A body with this many bytes remaining.
     Body(u64),
-    /// A body without a length, or no HTTP any more: no request line is found behind it.
+    /// A body of unknown length or an upgraded connection. All further bytes pass through unchanged.
     Passthrough,
 }
 
-/// Follows what a client sends and mends its request lines; everything else stays as it is.
+/// Scans a client's byte stream and escapes its request lines, leaving everything else unchanged.
 #[derive(Debug)]
 pub struct RequestLines {
     state: ParseState,
-    /// The beginning of the line at hand.
+    /// The start of the current line.
     line: Vec<u8>,
     next: ParseState,
 }
@@ -35,7 +36,7 @@ impl Default for RequestLines {
 }
 
 impl RequestLines {
-    /// How many bytes come that need not be looked at.
+    /// Number of upcoming bytes that can pass through without inspection.
     #[must_use]
     pub fn unlooked(&self) -> u64 {
         match self.state {
@@ -45,7 +46,7 @@ impl RequestLines {
         }
     }
 
-    /// So many of them have come.
+    /// Records that `count` bytes passed through without inspection.
     pub fn skip(&mut self, count: u64) {
         if let ParseState::Body(left) = self.state {
             self.state = match left.saturating_sub(count) {
@@ -55,7 +56,7 @@ impl RequestLines {
         }
     }
 
-    /// Takes what has come, and writes it as it should be.
+    /// Processes received bytes and appends the corrected stream to `out`.
     pub fn mend(&mut self, mut bytes: &[u8], out: &mut Vec<u8>) {
         while let Some((&byte, rest)) = bytes.split_first() {
             if self.unlooked() > 0 {
@@ -85,7 +86,7 @@ impl RequestLines {
         let line = std::mem::take(&mut self.line);
         let line = line.trim_ascii_end();
         match (self.state, line.is_empty()) {
-            // Some clients send an empty line too many.
+            // Some clients send an extra blank line between requests.
             (ParseState::RequestLine, true) => {}
             (ParseState::RequestLine, false) => {
                 (self.state, self.next) = (ParseState::Header, ParseState::RequestLine)
@@ -115,7 +116,8 @@ impl RequestLines {
     }
 }
 
-/// The refusal of a library that gives no reason, with the words of Go's servers in it. None for all other answers.
+/// Adds a body like that of Go's HTTP server to an empty 4xx response from the HTTP library. Returns `None`
+/// for other responses.
 #[must_use]
 pub fn with_words(response: &[u8]) -> Option<Vec<u8>> {
     const EMPTY: &[u8] = b"\r\ncontent-length: 0\r\n";
@@ -137,7 +139,7 @@ pub fn with_words(response: &[u8]) -> Option<Vec<u8>> {
 mod tests {
     use super::*;
 
-    /// Whatever pieces it comes in.
+    /// Escapes the input, asserting that the result does not depend on chunk size.
     fn escaped(text: &str) -> String {
         let with_chunk_size = |size: usize| {
             let (mut lines, mut out) = (RequestLines::default(), Vec::new());
@@ -175,7 +177,7 @@ mod tests {
     #[test]
     fn empty_4xx_responses_get_a_body() {
         let empty = b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\nDate: x\r\n\r\n";
-        let text = String::from_utf8(with_words(empty).expect("it has none")).expect("text");
+        let text = String::from_utf8(with_words(empty).expect("an empty 4xx response")).expect("text");
         assert!(
             text.ends_with("Connection: close\r\n\r\n400 Bad Request"),
             "{text}"

@@ -1,4 +1,4 @@
-//! Signals as people name them.
+//! Parses signal names and numbers.
 
 /// The name and number of each signal.
 const SIGNALS: [(&str, u8); 34] = [
@@ -38,10 +38,10 @@ const SIGNALS: [(&str, u8); 34] = [
     ("SYS", 31),
 ];
 
-/// The first and the last real-time signal that programs may use.
+/// `SIGRTMIN` and `SIGRTMAX`.
 const REAL_TIME: (u8, u8) = (34, 64);
 
-/// A number, or a name with or without `SIG`, in any case.
+/// Parses a signal number, or a case-insensitive name with optional `SIG` prefix.
 #[must_use]
 pub fn number(text: &str) -> Option<u8> {
     let (first, last) = REAL_TIME;

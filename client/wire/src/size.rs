@@ -1,9 +1,9 @@
-//! Sizes as people write them: `512m`, `1.5g`, `0.5` CPUs.
+//! Parses human-readable sizes and CPU counts: `512m`, `1.5g`, `0.5`.
 
-/// Bytes: a number with an optional unit b, k, m, g, t or p, of 1024 each; `kb` and `kib` mean `k`.
+/// Parses a byte size with an optional unit b, k, m, g, t or p (powers of 1024). `kb` and `kib` both mean `k`.
 ///
 /// # Errors
-/// Why the text is no size.
+/// If the string is not a valid size.
 pub fn bytes(text: &str) -> Result<i64, &'static str> {
     let lower = text.to_ascii_lowercase();
     let digits = lower.trim_end_matches(|c: char| c.is_ascii_alphabetic());
@@ -18,21 +18,21 @@ pub fn bytes(text: &str) -> Result<i64, &'static str> {
         "p" => 50,
         _ => return Err("the unit must be b, k, m, g, t or p"),
     };
-    decimal(digits, 1_i128 << shift).ok_or("it is no size, such as 512m")
+    decimal(digits, 1_i128 << shift).ok_or("expected a size, such as 512m")
 }
 
-/// Billionths of a CPU.
+/// Parses a CPU count into units of 10^-9 cores.
 ///
 /// # Errors
-/// Why the text is no number of them.
+/// If the string is not a valid CPU count.
 pub fn nano_cpus(text: &str) -> Result<i64, &'static str> {
-    decimal(text, 1_000_000_000).ok_or("it is no number of CPUs, such as 0.5")
+    decimal(text, 1_000_000_000).ok_or("expected a number of CPUs, such as 0.5")
 }
 
-/// Digits after the point that count; more would not change a byte of a pebibyte.
+/// Maximum fractional digits. More would be below one byte even for pebibytes.
 const MAX_FRACTION_DIGITS: usize = 18;
 
-/// A decimal number times `unit`, cut to a whole one.
+/// Parses a decimal number, multiplies it by `unit` and truncates to an integer.
 fn decimal(text: &str, unit: i128) -> Option<i64> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     let digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());

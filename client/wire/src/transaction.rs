@@ -1,37 +1,37 @@
-//! The documents of `/berth/transaction`, which etcd does not have: several writes to the store in one step.
+//! JSON types of `/berth/transaction`, a Berth extension for atomic multi-key v2 writes.
 
 use crate::etcd::Event;
 use serde::{Deserialize, Serialize};
 
-/// Writes that are all made, in order, if every condition holds; else none is.
+/// Writes that are applied atomically and in order, and only if all conditions hold.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Transaction {
-    /// What has to hold before the first write.
+    /// Conditions checked before the first write.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
-    /// What to write; at least one.
+    /// The writes to apply; at least one is required.
     pub writes: Vec<Write>,
 }
 
-/// What has to hold for a key. One of the three has to be there.
+/// A condition on a key. At least one of the `prev_*` fields must be set.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Condition {
-    /// Which key.
+    /// The key to check.
     pub key: String,
-    /// Whether it is there.
+    /// Whether the key must exist.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prev_exist: Option<bool>,
-    /// Its value.
+    /// The required value.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prev_value: Option<String>,
-    /// Its `modifiedIndex`.
+    /// The required `modifiedIndex`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prev_index: Option<u64>,
 }
 
-/// One write.
+/// One write of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "action", rename_all = "lowercase")]
 pub enum Write {
@@ -41,34 +41,34 @@ pub enum Write {
     Delete(DeleteWrite),
 }
 
-/// A key to create or to change. What is left out is as in a PUT to the keys API.
+/// Creates or updates a key. Omitted fields have the same defaults as a keys API PUT.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct SetWrite {
-    /// Which key.
+    /// The key to write.
     pub key: String,
-    /// Its new value.
+    /// The new value.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub value: String,
-    /// Seconds until it goes.
+    /// Seconds until the key expires.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl: Option<u64>,
-    /// The key with a `ttl` that this one lives as long as; there is no `ttl` then.
+    /// A key with a TTL that acts as this key's lease. Mutually exclusive with `ttl`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lease: Option<String>,
-    /// Keeps the value and wakes no watcher.
+    /// Keep the current value and do not notify watchers.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub refresh: bool,
-    /// A directory; there is no value then.
+    /// Create a directory, which has no value.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dir: bool,
-    /// Only when the key is there (true) or is not (false).
+    /// Require that the key exists (true) or does not exist (false).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prev_exist: Option<bool>,
-    /// Only over this value.
+    /// Write only if the current value matches.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prev_value: Option<String>,
-    /// Only over this `modifiedIndex`.
+    /// Write only if the current `modifiedIndex` matches.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prev_index: Option<u64>,
 }
@@ -77,34 +77,34 @@ pub struct SetWrite {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct DeleteWrite {
-    /// Which.
+    /// The key to delete.
     pub key: String,
-    /// Also an empty directory.
+    /// Allow deleting an empty directory.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dir: bool,
-    /// A directory with everything in it.
+    /// Delete a directory and its contents.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub recursive: bool,
-    /// Only this value.
+    /// Delete only if the current value matches.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prev_value: Option<String>,
-    /// Only this `modifiedIndex`.
+    /// Delete only if the current `modifiedIndex` matches.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prev_index: Option<u64>,
 }
 
-/// What the writes came to.
+/// The response to a successful transaction.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TransactionAnswer {
     /// The index of the last write.
     pub index: u64,
-    /// An event for each write, each with an index of its own.
+    /// One event per write, each with its own index.
     pub events: Vec<Event>,
 }
 
 impl Write {
-    /// Creates or replaces a file.
+    /// Creates or replaces a key.
     #[must_use]
     pub fn set(key: impl Into<String>, value: impl Into<String>) -> Write {
         Write::Set(SetWrite {
@@ -114,7 +114,7 @@ impl Write {
         })
     }
 
-    /// Removes a file.
+    /// Deletes a key.
     #[must_use]
     pub fn delete(key: impl Into<String>) -> Write {
         Write::Delete(DeleteWrite {

@@ -1,8 +1,9 @@
-//! Text files as people save them: editors on Windows put a mark of the encoding in front, or write UTF-16.
+//! Normalizes user-edited text files: Windows editors may add a byte order mark or save as UTF-16.
 
 const UTF_8_BOM: &[u8] = b"\xef\xbb\xbf";
 
-/// The same bytes in UTF-8, without a mark and with lines that end as everywhere. What is no text stays as it is.
+/// Strips a byte order mark and converts UTF-16 to UTF-8; without a mark, converts CR-only line endings to
+/// LF. Binary data is unchanged.
 #[must_use]
 pub fn unmarked(mut bytes: Vec<u8>) -> Vec<u8> {
     if bytes.starts_with(UTF_8_BOM) {
@@ -25,7 +26,7 @@ pub fn unmarked(mut bytes: Vec<u8>) -> Vec<u8> {
     }
 }
 
-/// Some editors end lines with a carriage return alone.
+/// Converts CR-only line endings, which some editors write, to LF.
 fn convert_cr_to_lf(mut bytes: Vec<u8>) -> Vec<u8> {
     if !bytes.contains(&b'\n') && bytes.contains(&b'\r') && std::str::from_utf8(&bytes).is_ok() {
         for byte in bytes.iter_mut().filter(|byte| **byte == b'\r') {
@@ -35,7 +36,7 @@ fn convert_cr_to_lf(mut bytes: Vec<u8>) -> Vec<u8> {
     bytes
 }
 
-/// What a file without a private key in clear lacks: one that is encrypted is called so.
+/// Describes what is missing from a PEM file without a usable private key, pointing out an encrypted key.
 #[must_use]
 pub fn missing_key(pem: &[u8]) -> &'static str {
     let encrypted = [&b"BEGIN ENCRYPTED PRIVATE KEY"[..], b"Proc-Type: 4,ENCRYPTED"];
@@ -66,7 +67,7 @@ mod tests {
         ] {
             assert_eq!(unmarked(bytes), wanted.as_bytes());
         }
-        // No text at all.
+        // Invalid UTF-16 is returned unchanged.
         let invalid = vec![0xff, 0xfe, 0x00, 0xd8, 0x01];
         assert_eq!(unmarked(invalid.clone()), invalid);
     }

@@ -1,4 +1,4 @@
-//! Calls to a client, which is the server on the connection of its session.
+//! gRPC calls to a BuildKit client, which acts as the server on its session connection.
 
 use std::fmt;
 use std::future::Future;
@@ -19,10 +19,11 @@ use tokio::sync::mpsc;
 
 use berth_grpc::{Code, MessageReader, OutBody, Status, check_header_status, framed};
 
-/// Messages on their way to the client; then the sender waits.
+/// Capacity of the outgoing message queue. The sender waits when it is full.
 const SEND_QUEUE_CAPACITY: usize = 16;
 
-/// Asks one client. It may pause: whoever is at the other end of its pipes, or thinks about a password, may too.
+/// Makes gRPC calls to one build client. The client may stall legitimately, for example on a slow pipe or a
+/// password prompt.
 #[derive(Debug, Clone)]
 pub(crate) struct SessionCaller {
     sender: SendRequest<OutBody>,
@@ -37,7 +38,7 @@ impl SessionCaller {
         }
     }
 
-    /// One question, one answer.
+    /// Makes a unary call.
     pub(crate) async fn unary<A: Message + Default>(
         &self,
         method: &'static str,
@@ -47,10 +48,15 @@ impl SessionCaller {
         call.send(request).await?;
         call.close_send();
         let response = call.receive().await?;
-        response.ok_or_else(|| Status::new(Code::Unavailable, format!("{method}: the client said nothing")))
+        response.ok_or_else(|| {
+            Status::new(
+                Code::Unavailable,
+                format!("{method}: the client sent no response"),
+            )
+        })
     }
 
-    /// Messages both ways.
+    /// Opens a bidirectional streaming call.
     pub(crate) fn open_stream(&self, method: &'static str, metadata: HeaderMap) -> StreamingCall {
         let (sender, messages) = mpsc::channel(SEND_QUEUE_CAPACITY);
         let frames = stream::unfold(messages, |mut messages| async move {
@@ -67,15 +73,15 @@ impl SessionCaller {
         let mut connection = self.sender.clone();
         StreamingCall {
             sender: Some(sender),
-            // From here on it is under way, whoever waits for the answer.
+            // `send_request` starts the call immediately, even before the response future is polled.
             responses: ResponseState::AwaitingHeaders(Box::pin(connection.send_request(request))),
             stall_timeout: self.stall_timeout.clone(),
         }
     }
 }
 
-/// Writes what belongs to a call. Letters of other alphabets stand as they are, since older clients know nothing else; only what no
-/// header can hold is written in another way.
+/// Adds gRPC metadata. Non-ASCII text is sent unencoded because older clients cannot decode it; values are
+/// percent-encoded only if one is illegal in a header.
 pub(crate) fn add_metadata(headers: &mut HeaderMap, name: &'static str, values: &[String]) {
     let plain: Result<Vec<HeaderValue>, _> = values
         .iter()
@@ -100,13 +106,13 @@ pub(crate) fn add_metadata(headers: &mut HeaderMap, name: &'static str, values: 
 
 type ResponseFuture = Pin<Box<dyn Future<Output = hyper::Result<Response<Incoming>>> + Send>>;
 
-/// What comes back: some clients begin to answer only when they have heard something.
+/// The response side of a call. Some clients send response headers only after receiving a message.
 enum ResponseState {
     AwaitingHeaders(ResponseFuture),
     Streaming(MessageReader<Incoming>),
 }
 
-/// One call while it lasts.
+/// An open streaming gRPC call.
 pub(crate) struct StreamingCall {
     sender: Option<mpsc::Sender<Bytes>>,
     responses: ResponseState,
@@ -115,7 +121,7 @@ pub(crate) struct StreamingCall {
 
 impl fmt::Debug for StreamingCall {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("Talk").finish_non_exhaustive()
+        formatter.debug_struct("StreamingCall").finish_non_exhaustive()
     }
 }
 
@@ -127,12 +133,12 @@ impl StreamingCall {
         sent.map_err(deadline_exceeded)?.map_err(|_| closed())
     }
 
-    /// There will be no more messages.
+    /// Closes the request stream.
     pub(crate) fn close_send(&mut self) {
         self.sender = None;
     }
 
-    /// The next message; none when the client has ended the call well.
+    /// The next response message; `None` once the client finishes the call successfully.
     pub(crate) async fn receive<M: Message + Default>(&mut self) -> Result<Option<M>, Status> {
         let stall_timeout = self.stall_timeout.clone();
         stall_timeout

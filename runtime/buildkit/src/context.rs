@@ -1,5 +1,5 @@
-//! Files of a client (`fsutil`): it tells of all that it has, and sends the contents that it is asked for. They come out here in
-//! order, for a tar archive.
+//! Receives the build context over BuildKit's `fsutil` protocol: the client lists its files and sends
+//! contents on request. Files are yielded in order, for writing a tar archive.
 
 mod archive;
 mod receive;
@@ -23,20 +23,20 @@ use receive::{FileReceiver, TransferItem};
 const DIFF_COPY_METHOD: &str = "http://client/moby.filesync.v1.FileSync/DiffCopy";
 const UPLOAD_PULL_METHOD: &str = "http://client/moby.upload.v1.Upload/Pull";
 
-/// Pieces between the client and the thread that unpacks; then the client waits.
+/// Chunks buffered between the client and the unpacking thread before backpressure applies.
 const CHUNK_QUEUE_CAPACITY: usize = 16;
 
-/// The longest file that is taken into memory, in bytes: a Dockerfile.
+/// Maximum size in bytes of a file read into memory, such as a Dockerfile.
 const MAX_IN_MEMORY_FILE_BYTES: usize = 4 << 20;
 
-/// Which files are wanted.
+/// Selects the files to request from the client.
 #[derive(Debug, Default)]
 pub(crate) struct FileSelection {
-    /// Which of the client's directories.
+    /// The name of the client's local directory.
     pub(crate) directory: String,
-    /// Only these; all without a list. Links are followed to what they mean.
+    /// The paths to transfer, or all if `None`. Symlinks are followed.
     pub(crate) paths: Option<Vec<String>>,
-    /// As `.dockerignore` has them.
+    /// Exclude patterns in `.dockerignore` syntax.
     pub(crate) exclude: Vec<String>,
 }
 
@@ -56,7 +56,7 @@ fn open(caller: &SessionCaller, selection: &FileSelection) -> FileReceiver {
     FileReceiver::new(caller.open_stream(DIFF_COPY_METHOD, metadata))
 }
 
-/// A few short files by their paths.
+/// Reads a few small files into memory, keyed by path.
 pub(crate) async fn small_files(
     caller: &SessionCaller,
     selection: &FileSelection,
@@ -95,18 +95,18 @@ pub(crate) async fn small_files(
     Ok(texts)
 }
 
-/// The archive that a builder reads while it comes in.
+/// A context archive that the builder reads while it is being received.
 #[derive(Debug)]
 pub(crate) struct IncomingArchive {
     chunks: ChunkReader,
     permit: OwnedSemaphorePermit,
 }
 
-/// Where it comes from.
+/// The channel sender that supplies the archive's chunks.
 pub(crate) type ArchiveSender = mpsc::Sender<io::Result<Bytes>>;
 
 impl IncomingArchive {
-    /// Both ends; the place is given back when nobody reads any more.
+    /// Creates the sender and the reader. The permit is released when the reader is dropped.
     pub(crate) fn new(permit: OwnedSemaphorePermit) -> (ArchiveSender, Self) {
         let (sender, chunks) = mpsc::channel(CHUNK_QUEUE_CAPACITY);
         let incoming = Self {
@@ -116,7 +116,7 @@ impl IncomingArchive {
         (sender, incoming)
     }
 
-    /// Gives the place to whoever reads next.
+    /// Returns the permit so that the next reader can reuse it.
     pub(crate) fn into_permit(self) -> OwnedSemaphorePermit {
         self.permit
     }
@@ -128,10 +128,10 @@ impl Read for IncomingArchive {
     }
 }
 
-/// Hands a failure to the reader, which would take the end for that of the archive.
+/// Forwards an error to the reader, which would otherwise mistake the closed channel for the end of the archive.
 async fn forward_error(sender: ArchiveSender, result: Result<(), Status>) -> Result<(), Status> {
     if let Err(status) = &result {
-        // A reader that is gone has a reason of its own.
+        // If the reader is gone, it reports its own error.
         let _ = sender
             .send(Err(io::Error::other(status.message().to_owned())))
             .await;
@@ -139,16 +139,16 @@ async fn forward_error(sender: ArchiveSender, result: Result<(), Status>) -> Res
     result
 }
 
-/// Files of one of the client's directories, and where they go in the archive.
+/// Files from one client directory, and their location in the archive.
 #[derive(Debug)]
 pub(crate) struct Directory {
     pub(crate) caller: SessionCaller,
     pub(crate) selection: FileSelection,
-    /// The directory of the archive; its top if it is empty.
+    /// The destination directory in the archive; empty for the root.
     pub(crate) prefix: String,
 }
 
-/// Sends files as one archive, and shows how much has come.
+/// Streams the files as one tar archive and reports transfer progress.
 pub(crate) async fn send_files(
     directories: &[Directory],
     sender: ArchiveSender,
@@ -177,7 +177,7 @@ pub(crate) async fn send_files(
             }
         }
         step.report_transfer("transferring context:", count, true).await;
-        // A reader that has enough does not wait for the end.
+        // The reader may stop before the end-of-archive marker.
         let _ = sender.send(Ok(archive.finish()?)).await;
         Ok(())
     };
@@ -185,7 +185,7 @@ pub(crate) async fn send_files(
     forward_error(sender, result).await
 }
 
-/// Sends an archive that the client has from somebody else, as it is.
+/// Streams a ready-made archive uploaded by the client, unchanged.
 pub(crate) async fn send_upload(
     caller: &SessionCaller,
     path: &str,

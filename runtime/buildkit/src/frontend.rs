@@ -1,4 +1,4 @@
-//! The options of the frontend `dockerfile.v0` as a request to the engine.
+//! Translates the options of BuildKit's `dockerfile.v0` frontend into an engine build request.
 
 use std::collections::BTreeMap;
 
@@ -7,34 +7,33 @@ use berth_wire::docker::{HostConfig, Ulimit};
 
 use berth_grpc::{Code, Status};
 
-/// The frontend that is served: this engine's own reading of a Dockerfile.
+/// The only supported frontend, implemented by the engine's own Dockerfile parser.
 pub(crate) const FRONTEND: &str = "dockerfile.v0";
 
-/// Where the client says that the context is what it has from somebody else.
+/// URL prefix of a build context that the client uploads as an archive through its session.
 const UPLOAD_URL_PREFIX: &str = "http://buildkit-session/";
 
-/// What begins the name of a directory that the client has.
+/// Prefix of a named context that is a directory on the client.
 const LOCAL_PREFIX: &str = "local:";
 
-/// What begins the name of what another build has made.
+/// Prefix of a named context that is the result of another build.
 const INPUT_PREFIX: &str = "input:";
 
-/// The name of a Dockerfile that nobody has named.
 const DEFAULT_DOCKERFILE: &str = "Dockerfile";
 
-/// What a client wants built.
+/// A build request and the sources of its contexts.
 #[derive(Debug, Default)]
 pub(crate) struct BuildSpec {
     pub(crate) request: BuildRequest,
-    /// The context is an archive of this name, which the client has from somebody else.
+    /// Upload name, if the client sends the build context as an archive.
     pub(crate) upload: Option<String>,
-    /// Directories of the client for further contexts, by the numbers of their folders.
+    /// Client directories of additional named contexts, keyed by their index.
     pub(crate) context_dirs: BTreeMap<String, String>,
-    /// Sessions that directories are in, where it is another one than the build's.
+    /// Session ID by directory name, for directories served by a session other than the build's own.
     pub(crate) sessions: BTreeMap<String, String>,
 }
 
-/// What begins the name of a directory whose session the client names: several builds share it.
+/// Prefix of the option that names the session serving a directory shared by several builds.
 const LOCAL_SESSION_PREFIX: &str = "local-sessionid:";
 
 fn unsupported(feature: &str) -> Status {
@@ -47,12 +46,12 @@ fn unsupported(feature: &str) -> Status {
 fn invalid_value(name: &str, value: &str) -> Status {
     Status::new(
         Code::InvalidArgument,
-        format!("{name}: {value} is no usable value"),
+        format!("{name}: {value} is not a valid value"),
     )
 }
 
-/// Reads the options of an image with these names; what is not known is refused by its name. `inputs` are the ids of images that
-/// other builds have made for this one.
+/// Parses the frontend options for an image tagged `names`. An unknown option is rejected by name. `inputs`
+/// holds the IDs of images that other builds produced for this one.
 pub(crate) fn parse_options(
     options: &BTreeMap<String, String>,
     names: &[String],
@@ -101,10 +100,10 @@ pub(crate) fn parse_options(
             "platform" => check_platform(value)?,
             "context" => {
                 let upload = value.strip_prefix(UPLOAD_URL_PREFIX);
-                let upload = upload.ok_or_else(|| unsupported("a build from the files of another host"))?;
+                let upload = upload.ok_or_else(|| unsupported("a remote build context"))?;
                 spec.upload = Some(upload.to_owned());
             }
-            // Caches that only save time, and what only says where the files are from.
+            // Safe to ignore: cache imports only save time, and the other options are metadata.
             "cache-from" | "cache-imports" | "dockerfilekey" | "contextkey" | "frontend.caps" => {}
             name if ["vcs:", "sharedkey:", "input-metadata:"]
                 .iter()
@@ -120,7 +119,7 @@ pub(crate) fn parse_options(
     Ok(spec)
 }
 
-/// What a further context means, by its name without a platform; none if it is for another one.
+/// Parses a named context and strips the platform from its name. Returns `None` if it is for another platform.
 fn named_context(
     name: &str,
     value: &str,
@@ -141,13 +140,13 @@ fn named_context(
         NamedContext::Folder(directory.to_owned())
     } else {
         return Err(unsupported(&format!(
-            "a further context that is neither a folder nor an image ({name}={value})"
+            "an additional context that is neither a directory nor an image ({name}={value})"
         )));
     };
     Ok(Some((name.to_owned(), source)))
 }
 
-/// Some arguments speak to BuildKit and not to the Dockerfile.
+/// Adds a build argument, unless it configures BuildKit itself rather than the Dockerfile.
 fn add_argument(request: &mut BuildRequest, name: &str, value: &str) -> Result<(), Status> {
     match name {
         "BUILDKIT_SYNTAX" => return Err(unsupported(&format!("the frontend {value}"))),
@@ -157,7 +156,7 @@ fn add_argument(request: &mut BuildRequest, name: &str, value: &str) -> Result<(
     Ok(())
 }
 
-/// `name=address`, with commas between them, as the engine has them.
+/// Converts comma-separated `name=address` pairs to the engine's `name:address` format.
 fn parse_extra_hosts(text: &str) -> Vec<String> {
     let hosts = text.split(',').filter(|host| !host.is_empty());
     hosts
@@ -165,7 +164,7 @@ fn parse_extra_hosts(text: &str) -> Vec<String> {
         .collect()
 }
 
-/// `name=soft:hard`, with commas between them.
+/// Parses comma-separated ulimits of the form `name=soft:hard`.
 fn add_ulimits(config: &mut HostConfig, text: &str) -> Result<(), Status> {
     let limits = text.split(',').map(|limit| {
         let (name, values) = limit.split_once('=')?;
@@ -181,7 +180,7 @@ fn add_ulimits(config: &mut HostConfig, text: &str) -> Result<(), Status> {
     Ok(())
 }
 
-/// The processor of this machine, as images name it.
+/// The host's CPU architecture, under its OCI name.
 pub(crate) fn architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
@@ -190,7 +189,7 @@ pub(crate) fn architecture() -> &'static str {
     }
 }
 
-/// Only this host's own platform can be had.
+/// Rejects any platform other than the host's.
 fn check_platform(platform: &str) -> Result<(), Status> {
     if is_host_platform(platform) {
         return Ok(());
@@ -200,7 +199,7 @@ fn check_platform(platform: &str) -> Result<(), Status> {
     Err(Status::new(Code::InvalidArgument, reason))
 }
 
-/// The patterns of a `.dockerignore`, as clients want them. `name` is that of the file.
+/// Parses a `.dockerignore` into the exclude patterns that clients expect. `name` is the file name, for errors.
 pub(crate) fn parse_dockerignore(name: &str, text: &[u8]) -> Result<Vec<String>, Status> {
     let text = decode_text(text);
     IgnoreRules::parse(&text)
@@ -226,7 +225,7 @@ fn normalize_pattern(line: &str) -> Option<String> {
             part => parts.push(part),
         }
     }
-    // The files as a whole.
+    // An empty path means the context root.
     let path = if parts.is_empty() {
         ".".to_owned()
     } else {
@@ -298,15 +297,11 @@ mod tests {
     #[test]
     fn error_names_the_unsupported_option() {
         for (name, value, expected) in [
-            (
-                "context",
-                "https://host/x.git",
-                "a build from the files of another host",
-            ),
+            ("context", "https://host/x.git", "a remote build context"),
             (
                 "context:app",
                 "input:0",
-                "neither a folder nor an image (app=input:0)",
+                "neither a directory nor an image (app=input:0)",
             ),
             (
                 "build-arg:BUILDKIT_SYNTAX",

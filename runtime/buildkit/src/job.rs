@@ -1,4 +1,4 @@
-//! One build of a client: what it wants, the work, and what comes of it.
+//! A single build job: its request, execution and result.
 
 mod events;
 mod failure;
@@ -26,53 +26,53 @@ use berth_grpc::{Code, Status};
 use events::forward_events;
 use failure::Source;
 
-/// The directory with the files of a build.
+/// Name of the client directory that holds the build context.
 const CONTEXT: &str = "context";
 
-/// What is left out of one.
+/// File that lists the paths excluded from the build context.
 const DOCKERIGNORE: &str = ".dockerignore";
 
 const CREDENTIALS_URL: &str = "http://client/moby.filesync.v1.Auth/Credentials";
 const GET_SECRET_URL: &str = "http://client/moby.buildkit.secrets.v1.Secrets/GetSecret";
 
-/// Events of the builder that wait for a slow client; then the build waits.
+/// Build events buffered for a slow client. The build blocks when the buffer is full.
 const EVENT_QUEUE_CAPACITY: usize = 64;
 
-/// Files that are asked for by their names; with more of them the client is asked for all.
+/// Maximum number of files requested by path. Above that, the whole context is requested.
 const MAX_REQUESTED_PATHS: usize = 256;
 
-/// How long a call may come before the one that begins its build: clients send both at the same time.
+/// How long an RPC waits for the `Solve` call that starts its build. Clients send both concurrently.
 const BUILD_START_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// All secrets of a build together, in bytes, as for `berth build`.
+/// Maximum total size of a build's secrets, the same as for `berth build`.
 const MAX_SECRETS_BYTES: usize = 64 << 10;
 
-/// What an image was made of is somebody else's.
+/// Removes an image but keeps its parent images, which the build does not own.
 const KEEP_PARENTS: RemoveImageOptions = RemoveImageOptions {
     force: false,
     keep_parents: true,
 };
 
-/// What has come of the steering by the client: the id of an image, if it made one.
+/// Result of a client-driven (gateway) build: the image ID, if an image was built.
 type GatewayResult = Result<Option<String>, Status>;
 
-/// A build from its first call to its last.
+/// State of a build, shared by all its RPCs.
 #[derive(Debug)]
 pub(crate) struct Job {
     pub(crate) progress: Progress,
     plan: watch::Sender<Option<SolveOptions>>,
     returned: watch::Sender<Option<GatewayResult>>,
-    /// Why there is no image. The client returns it in words of its own.
+    /// The original build error, kept because the client returns a reworded one.
     failure: OnceLock<Status>,
 }
 
-/// What is known when a build begins.
+/// Session and export settings from the `Solve` request that starts a build.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SolveOptions {
     pub(crate) session: String,
-    /// Name of the image.
+    /// Tags of the image.
     pub(crate) names: Vec<String>,
-    /// What the client wants instead of an image.
+    /// Set if the client wants files exported instead of an image.
     files: Option<ExportFormat>,
 }
 
@@ -114,7 +114,7 @@ impl SolveOptions {
         })
     }
 
-    /// What of the image's store has to be known before a build whose image does not stay.
+    /// Lists the existing images before a file export, so that only a newly built image is removed afterwards.
     pub(crate) async fn images_before(&self, shared: &Shared) -> Result<BTreeSet<String>, Status> {
         if self.files.is_none() {
             return Ok(BTreeSet::new());
@@ -135,7 +135,7 @@ impl Job {
         }
     }
 
-    /// Lets the client steer, and waits for what it returns.
+    /// Lets the client drive the build through the gateway API and waits for its `Return` call.
     pub(crate) async fn wait_for_gateway_result(&self, plan: SolveOptions) -> GatewayResult {
         self.plan.send_replace(Some(plan));
         let mut returned = self.returned.subscribe();
@@ -143,11 +143,11 @@ impl Job {
         returned
             .ok()
             .and_then(|returned| returned.clone())
-            .unwrap_or_else(|| Err(Status::new(Code::Cancelled, "the build was given up")))
+            .unwrap_or_else(|| Err(Status::new(Code::Cancelled, "the build was cancelled")))
     }
 
     pub(crate) fn fail(&self, status: &Status) {
-        // The first one counts.
+        // The first error wins.
         let _ = self.failure.set(status.clone());
     }
 
@@ -156,7 +156,7 @@ impl Job {
         self.returned.send_replace(Some(returned));
     }
 
-    /// What was wanted when the build began.
+    /// Waits for the build to start and returns its options.
     pub(crate) async fn plan(&self) -> Result<SolveOptions, Status> {
         let mut plan = self.plan.subscribe();
         let begun = timeout(BUILD_START_TIMEOUT, plan.wait_for(Option::is_some)).await;
@@ -164,7 +164,7 @@ impl Job {
         plan.ok_or_else(|| Status::new(Code::NotFound, "no such build"))
     }
 
-    /// Makes an image of a Dockerfile, and returns its id.
+    /// Builds an image from a Dockerfile and returns its ID.
     pub(crate) async fn build(
         &self,
         shared: &Shared,
@@ -216,11 +216,12 @@ impl Job {
         match (failure, shown.image) {
             (None, Some(image)) => Ok(image),
             (Some(failure), _) => Err(failure),
-            (None, None) => Err(Status::new(Code::Unknown, "the build made no image")),
+            (None, None) => Err(Status::new(Code::Unknown, "the build produced no image")),
         }
     }
 
-    /// Sends the files of the image if the client wants them instead. An image that was not there before goes again.
+    /// Exports the image's files if the client asked for that, then removes the image unless it existed
+    /// before the build.
     pub(crate) async fn export_files(
         &self,
         shared: &Shared,
@@ -238,14 +239,14 @@ impl Job {
         if !before.contains(id) {
             let removed = shared.engine.images().remove(id, KEEP_PARENTS).await;
             if let Err(error) = removed {
-                tracing::debug!(%error, id, "the image of a build for files stays");
+                tracing::debug!(%error, id, "cannot remove the temporary image of a file export");
             }
         }
         sent
     }
 
-    /// Who asks the registries of some images, as far as the client says it. One that cannot, since the program with its passwords
-    /// is gone, has not logged in: most images are there for all.
+    /// Asks the client for credentials for the registries of `images`. If that fails, e.g. because its
+    /// credential helper is missing, the build continues anonymously: most images are public.
     async fn credentials(
         &self,
         caller: &SessionCaller,
@@ -275,7 +276,7 @@ impl Job {
                 Err(status) => {
                     let step = self.progress.start_step(format!("[auth] login to {host}")).await;
                     let reason = status.message();
-                    step.log(format!("going on without a login: {reason}\n").into_bytes())
+                    step.log(format!("continuing without a login: {reason}\n").into_bytes())
                         .await;
                     step.finish(None).await;
                 }
@@ -284,7 +285,7 @@ impl Job {
         found
     }
 
-    /// Gets the Dockerfile, and the patterns of what is left out of the files.
+    /// Fetches the Dockerfile and returns the `.dockerignore` patterns.
     async fn load_definition(
         &self,
         caller: &SessionCaller,
@@ -308,7 +309,7 @@ impl Job {
                 let reason = format!("failed to read dockerfile: open {name}: no such file or directory");
                 Status::new(Code::Unknown, reason)
             })?;
-            // One beside the Dockerfile goes before that of the whole.
+            // `<Dockerfile>.dockerignore` takes precedence over the context's `.dockerignore`.
             let ignored = match texts.remove(&own) {
                 Some(text) => frontend::parse_dockerignore(&own, &text)?,
                 None => fetch_ignore_patterns(files, CONTEXT).await?,
@@ -323,7 +324,7 @@ impl Job {
     }
 }
 
-/// The patterns of what a directory of the client says is to be left out of it.
+/// Fetches the `.dockerignore` patterns of a client directory.
 async fn fetch_ignore_patterns(caller: &SessionCaller, directory: &str) -> Result<Vec<String>, Status> {
     let ignored = FileSelection {
         directory: directory.to_owned(),
@@ -334,7 +335,7 @@ async fn fetch_ignore_patterns(caller: &SessionCaller, directory: &str) -> Resul
     frontend::parse_dockerignore(DOCKERIGNORE, &text.unwrap_or_default())
 }
 
-/// The directories of a build: its own first, then those of further contexts.
+/// The build's directories: the main context first, then the named contexts.
 async fn directories(
     shared: &Shared,
     caller: &SessionCaller,
@@ -366,7 +367,7 @@ async fn directories(
     Ok(found)
 }
 
-/// The files that are needed, if that is known: images may have instructions for those who build on them.
+/// The context files that the build needs, or `None` if unknown, e.g. because a base image may have `ONBUILD` triggers.
 async fn required_files(
     shared: &Shared,
     request: &BuildRequest,
@@ -386,7 +387,7 @@ async fn required_files(
     Some(files.iter().cloned().collect())
 }
 
-/// Images that a registry is asked for.
+/// The images that must be pulled from a registry.
 async fn images_to_pull(
     shared: &Shared,
     request: &BuildRequest,
@@ -404,7 +405,7 @@ async fn images_to_pull(
     missing
 }
 
-/// What the client has of the secrets that commands see.
+/// Fetches from the client the secrets that `RUN` instructions mount.
 async fn fetch_secrets(
     caller: &SessionCaller,
     ids: impl IntoIterator<Item = String>,
@@ -417,13 +418,12 @@ async fn fetch_secrets(
             Ok(response) => {
                 length += response.data.len();
                 if length > MAX_SECRETS_BYTES {
-                    let reason =
-                        format!("the secrets of a build may have {MAX_SECRETS_BYTES} bytes together");
+                    let reason = format!("build secrets exceed the total limit of {MAX_SECRETS_BYTES} bytes");
                     return Err(Status::new(Code::ResourceExhausted, reason));
                 }
                 found.insert(id, response.data);
             }
-            // Whether one is needed is said by the Dockerfile.
+            // The Dockerfile decides whether a missing secret is an error.
             Err(status) if status.is(Code::NotFound) || status.is(Code::Unimplemented) => {}
             Err(status) => return Err(status),
         }

@@ -1,8 +1,9 @@
-//! The part of BuildKit's API that buildx and Compose use for a Dockerfile. The builder behind it is the engine's: there is no
-//! graph of operations here, and no frontend but one.
+//! The subset of the BuildKit API that buildx and Compose use for Dockerfile builds. It is backed by the
+//! engine's builder: there is no LLB solver and only one frontend.
 //!
-//! A client opens two kinds of connections. On the first it asks: `grpc`, `services`, `job`. On the second it answers itself,
-//! and gives files, secrets and credentials: `session`.
+//! A client opens two kinds of connection. On the control connection it sends RPCs (`grpc`, `services`,
+//! `job`). On the session connection it acts as the server and provides files, secrets and credentials
+//! (`session`).
 #![forbid(unsafe_code)]
 
 mod caller;
@@ -32,31 +33,31 @@ use job::Job;
 use services::Connection;
 use session::Sessions;
 
-/// Under which name a client says the id of the connection on which it answers.
+/// Header in which a client sends its session ID.
 pub const SESSION_ID_HEADER: &str = "x-docker-expose-session-uuid";
 
-/// Files of builds that come in at once; further builds wait. Each holds a thread that waits for its client.
+/// Maximum concurrent build context transfers; further builds wait. Each blocks a thread on its client.
 const MAX_CONTEXTS: usize = 32;
 
-/// Calls at once on one connection: a project's images are built side by side, with a few calls each.
+/// Maximum concurrent RPCs per connection. Compose builds a project's images in parallel, with a few RPCs each.
 const MAX_CALLS: u32 = 1024;
 
-/// Answers clients of BuildKit.
+/// The BuildKit API server.
 #[derive(Debug, Clone)]
 pub struct BuildKit(Arc<Shared>);
 
-/// What is told of a build.
+/// A progress update or the final result of a build.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BuildUpdate {
-    /// Steps that begin, go on or end: a `moby.buildkit.v1.StatusResponse`.
+    /// Step progress, as an encoded `moby.buildkit.v1.StatusResponse`.
     Progress(Vec<u8>),
-    /// It is done: the id of the image.
+    /// The build succeeded. Holds the image ID.
     Built(String),
-    /// Why there is no image.
+    /// The build failed. Holds the error message.
     Failed(String),
 }
 
-/// What all connections have in common.
+/// State shared by all connections.
 #[derive(Debug)]
 struct Shared {
     engine: EngineHandle,
@@ -66,7 +67,7 @@ struct Shared {
 }
 
 impl Shared {
-    /// A place for the files of a build, on their way in or out.
+    /// Acquires a permit to transfer a build's files to or from the client.
     async fn permit(&self) -> Result<OwnedSemaphorePermit, Status> {
         let permit = self.contexts.acquire().await;
         permit.map_err(|failure| Status::new(Code::Unavailable, failure.to_string()))
@@ -74,7 +75,7 @@ impl Shared {
 }
 
 impl BuildKit {
-    /// Builds by this engine, and says that it has this version.
+    /// Creates a server that builds with `engine` and reports `version` to clients.
     #[must_use]
     pub fn new(engine: EngineHandle, version: String) -> Self {
         let contexts = TransferSlots::new(MAX_CONTEXTS);
@@ -86,7 +87,7 @@ impl BuildKit {
         }))
     }
 
-    /// Answers the calls of one connection until it ends; its builds end with it.
+    /// Serves RPCs on a connection until it closes, which cancels its builds.
     pub async fn serve(
         &self,
         connection: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
@@ -99,12 +100,12 @@ impl BuildKit {
             .serve_connection(TokioIo::new(connection), service)
             .await;
         if let Err(error) = served {
-            tracing::debug!(%error, "a client of BuildKit has gone");
+            tracing::debug!(%error, "BuildKit client disconnected");
         }
     }
 
-    /// Builds for a client that asks in the words of the first builder, and answers on the connection with this id. The build
-    /// ends when this is dropped.
+    /// Runs a build requested through the classic `/build` API, using the client's `session` for files.
+    /// Dropping the future cancels the build.
     pub async fn build(&self, session: &str, request: BuildRequest, updates: mpsc::Sender<BuildUpdate>) {
         let job = Job::new(session);
         let building = async {
@@ -131,11 +132,11 @@ impl BuildKit {
             Ok(id) => BuildUpdate::Built(id),
             Err(status) => BuildUpdate::Failed(status.message().to_owned()),
         };
-        // Whoever has left knows it.
+        // The client may have disconnected.
         let _ = updates.send(end).await;
     }
 
-    /// Keeps a connection on which the client answers, under the id that its builds name, until it ends.
+    /// Registers a client's session connection under `id` and drives it until it closes.
     pub async fn run_session(
         &self,
         id: String,

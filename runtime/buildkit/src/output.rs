@@ -1,4 +1,4 @@
-//! The files of an image for a client that wants these instead of the image: as an archive, or as a folder.
+//! The `tar` and `local` exporters: send an image's files to the client as an archive or a directory.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
@@ -18,18 +18,18 @@ use berth_grpc::{Code, Status};
 
 const FILE_SEND_URL: &str = "http://client/moby.filesync.v1.FileSend/DiffCopy";
 
-/// Which of a client's outputs is meant; there is only one here.
+/// Header that selects one of the client's exporters. Only one is supported.
 const EXPORTER_ID_HEADER: &str = "buildkit-attachable-exporter-id";
 
-/// Bytes of one message.
+/// Payload size of one message.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// Messages between the archive and the client; then the archive waits.
+/// Chunks buffered for the client before the archive writer blocks.
 const CHUNK_QUEUE_CAPACITY: usize = 16;
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
-/// What a client gets.
+/// Format in which files are exported to the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ExportFormat {
     Archive,
@@ -61,7 +61,7 @@ fn write_archive(engine: &EngineHandle, id: &str, feed: ArchiveSender) -> Writer
 
 async fn join_writer(writing: WriterTask) -> Result<(), Status> {
     let result = writing.await;
-    let result = result.map_err(|_| Status::new(Code::Unavailable, "the engine ends"))?;
+    let result = result.map_err(|_| Status::new(Code::Unavailable, "the engine is shutting down"))?;
     result.map_err(|failure| Status::new(Code::Unknown, failure.to_string()))
 }
 
@@ -96,7 +96,7 @@ async fn send_archive(
         stream.send(&Piece { data }).await?;
         step.report_transfer("sending tarball", count, false).await;
     }
-    // A client takes the end of the messages for that of the archive.
+    // Check for errors first: the client treats the end of the stream as a complete archive.
     join_writer(writing).await?;
     stream.close_send();
     while stream.receive::<Piece>().await?.is_some() {}
@@ -104,14 +104,15 @@ async fn send_archive(
     Ok(())
 }
 
-/// What an archive has, in order.
+/// An entry header or data chunk read from the archive.
 #[derive(Debug)]
 enum ArchiveItem {
     Entry(Stat),
     Data(Bytes),
 }
 
-/// First all names go out, then the contents that the client asks for: the archive is read twice instead of kept.
+/// Sends all file metadata first, then the contents that the client requests. The archive is read twice
+/// instead of buffered.
 async fn send_directory(
     engine: &EngineHandle,
     id: &str,
@@ -165,7 +166,7 @@ fn packet(kind: i32, id: u32, stat: Option<Stat>, data: Bytes) -> Packet {
     Packet { kind, stat, id, data }
 }
 
-/// A message without contents ends a file.
+/// Sends the empty `DATA` packet that marks the end of a file.
 async fn end_file(stream: &mut StreamingCall, open: Option<u32>) -> Result<(), Status> {
     match open {
         Some(id) => stream.send(&packet(DATA, id, None, Bytes::new())).await,
@@ -173,7 +174,7 @@ async fn end_file(stream: &mut StreamingCall, open: Option<u32>) -> Result<(), S
     }
 }
 
-/// Clients ask for every file, in about the order in which they heard of them.
+/// Waits until the client requests file `id`. Clients request every file, roughly in the order listed.
 async fn wait_for_request(
     stream: &mut StreamingCall,
     requested: &mut BTreeSet<u32>,
@@ -186,7 +187,7 @@ async fn wait_for_request(
                 let reason = String::from_utf8_lossy(&packet.data).into_owned();
                 return Err(Status::new(Code::Unknown, reason));
             }
-            _ => return Err(Status::new(Code::Unknown, "the client did not take all files")),
+            _ => return Err(Status::new(Code::Unknown, "the client did not request all files")),
         }
     }
     Ok(())
@@ -195,7 +196,7 @@ async fn wait_for_request(
 type WriterTask = JoinHandle<Result<(), Failure>>;
 type ReaderTask = JoinHandle<io::Result<OwnedSemaphorePermit>>;
 
-/// Reads the files of an image, with their contents or without.
+/// Streams an image's archive entries, optionally with their contents.
 fn read_archive(
     engine: &EngineHandle,
     id: &str,
@@ -217,14 +218,14 @@ fn read_archive(
                 send_contents(&mut entry, &sender)?;
             }
         }
-        // What is left is the padding of the archive.
+        // Drain the archive's trailing padding.
         io::copy(&mut incoming, &mut io::sink())?;
         Ok(incoming.into_permit())
     });
     (parts, (writing, reading))
 }
 
-/// Cuts a file into messages.
+/// Sends a file in chunks.
 fn send_contents(file: &mut impl Read, sender: &mpsc::Sender<ArchiveItem>) -> io::Result<()> {
     loop {
         let mut data = BytesMut::zeroed(CHUNK_BYTES);
@@ -244,7 +245,7 @@ async fn join_archive_tasks(
     join_writer(writing).await?;
     let permit = reading
         .await
-        .map_err(|_| Status::new(Code::Unavailable, "the engine ends"))?;
+        .map_err(|_| Status::new(Code::Unavailable, "the engine is shutting down"))?;
     permit.map_err(|error| Status::new(Code::Unknown, error.to_string()))
 }
 
@@ -254,7 +255,7 @@ fn stat_of<R: Read>(entry: &tar::Entry<'_, R>) -> io::Result<Stat> {
     let number = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
     let link = entry.link_name()?;
     Ok(Stat {
-        // Neither the point in front nor the slash behind.
+        // No leading `./` and no trailing slash.
         path: path.components().as_path().as_os_str().as_bytes().to_vec(),
         mode: go_mode(header.entry_type(), header.mode()?),
         size: number(entry.size()),

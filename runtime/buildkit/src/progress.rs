@@ -1,4 +1,4 @@
-//! What a client draws of a build: steps with a beginning and an end, what they say, and how far they are.
+//! Build progress for clients to display: the start, end, logs and progress of each step.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -12,32 +12,32 @@ use tokio::time::timeout;
 use crate::proto::Timestamp;
 use crate::proto::control::{StatusResponse, Vertex, VertexLog, VertexStatus, VertexWarning};
 
-/// News that wait for a slow client; then the build waits too.
+/// Updates buffered for a slow client. The build blocks when the buffer is full.
 const UPDATE_QUEUE_CAPACITY: usize = 256;
 
-/// How long a build waits for a client that does not listen yet: it asks for news at about the time at which it begins the build.
-/// Then it wants none, and they are lost.
+/// How long a build with a full buffer waits for the client's `Status` call, which normally arrives as the
+/// build starts. After that, updates are dropped.
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Amounts that change are told no more often.
+/// Minimum interval between byte count updates.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Everything that a command writes is taken for its usual output.
+/// All command output is reported as stdout.
 const STDOUT: i64 = 1;
 
-/// The news of one build.
+/// The progress stream of one build.
 #[derive(Debug)]
 pub(crate) struct Progress {
     name: String,
     steps: AtomicU64,
     sender: Mutex<Option<mpsc::Sender<StatusResponse>>>,
     reader: Mutex<Option<mpsc::Receiver<StatusResponse>>>,
-    /// Nobody will ever listen.
+    /// No client subscribed within the timeout.
     subscribe_timed_out: AtomicBool,
 }
 
 impl Progress {
-    /// Steps of builds with different names are different ones for clients.
+    /// `name` goes into the step digests, so that clients can distinguish the steps of different builds.
     pub(crate) fn new(name: &str) -> Self {
         let (sender, reader) = mpsc::channel(UPDATE_QUEUE_CAPACITY);
         Self {
@@ -49,7 +49,7 @@ impl Progress {
         }
     }
 
-    /// All news, once.
+    /// Takes the update receiver. Later calls return `None`.
     pub(crate) fn subscribe(&self) -> Option<mpsc::Receiver<StatusResponse>> {
         self.reader.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
@@ -61,7 +61,7 @@ impl Progress {
             .is_none()
     }
 
-    /// There will be no more.
+    /// Closes the progress stream.
     pub(crate) fn close(&self) {
         *self.sender.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
@@ -76,7 +76,7 @@ impl Progress {
     async fn send(&self, update: StatusResponse) {
         let sender = self.sender.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let Some(sender) = sender else { return };
-        // A client that listens no more has left, which ends the build elsewhere.
+        // Send errors mean that the client disconnected, which cancels the build elsewhere.
         if self.has_subscriber() {
             let _ = sender.send(update).await;
         } else if let Err(TrySendError::Full(update)) = sender.try_send(update)
@@ -87,7 +87,7 @@ impl Progress {
         }
     }
 
-    /// A step that begins now.
+    /// Starts a new build step.
     pub(crate) async fn start_step(&self, name: impl Into<String>) -> Step<'_> {
         let number = self.steps.fetch_add(1, Ordering::Relaxed);
         let digest = Sha256::digest(format!("{} {number}", self.name));
@@ -108,14 +108,14 @@ impl Progress {
     }
 }
 
-/// A step that goes on.
+/// A running build step.
 #[derive(Debug)]
 pub(crate) struct Step<'a> {
     progress: &'a Progress,
     vertex: Vertex,
-    /// When an amount was told the last time.
+    /// When a byte count was last reported.
     last_reported: Option<Instant>,
-    /// Those that have begun, and when.
+    /// ID and start time of each subtask.
     subtasks: Vec<(String, Timestamp)>,
 }
 
@@ -159,7 +159,7 @@ impl Step<'_> {
         self.progress.send(update).await;
     }
 
-    /// How far a part of it is; without a total only how much there was.
+    /// Reports a subtask's progress. With a `total` of 0, only the current count is shown.
     pub(crate) async fn report_subtask(&mut self, id: &str, current: u64, total: u64, is_done: bool) {
         let now = Timestamp::now();
         let begun = self.subtasks.iter().find(|(own, _)| own == id);
@@ -184,7 +184,7 @@ impl Step<'_> {
         self.progress.send(update).await;
     }
 
-    /// An amount that changes often.
+    /// Reports a byte count, rate-limited.
     pub(crate) async fn report_transfer(&mut self, id: &str, count: u64, is_done: bool) {
         if is_done
             || self
@@ -196,7 +196,7 @@ impl Step<'_> {
         }
     }
 
-    /// It is over, well or with an error.
+    /// Marks the step as completed, optionally with an error.
     pub(crate) async fn finish(mut self, error: Option<&str>) {
         self.vertex.completed = Some(Timestamp::now());
         self.vertex.error = error.unwrap_or_default().to_owned();

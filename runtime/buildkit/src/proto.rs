@@ -1,5 +1,4 @@
-//! The messages, by hand: field numbers and types are those of BuildKit's own files, and fields that nobody here reads or
-//! writes are left out.
+//! Hand-written protobuf messages. Field numbers and types match BuildKit's `.proto` files; unused fields are omitted.
 
 pub(crate) mod control;
 pub(crate) mod gateway;
@@ -11,7 +10,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use prost::Message;
 
-/// A point in time.
+/// `google.protobuf.Timestamp`.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct Timestamp {
     #[prost(int64, tag = "1")]

@@ -1,4 +1,4 @@
-//! All calls that are answered, on one screen.
+//! Routing and handlers for all supported BuildKit RPCs.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -21,10 +21,10 @@ use crate::proto::health::{HealthResponse, SERVING};
 use crate::{SESSION_ID_HEADER, Shared, tunnel};
 use berth_grpc::{Code, MessageReader, OutBody, Status, streaming_response, unary_response};
 
-/// Which build a call of the gateway is about.
+/// Header that identifies the build in a gateway RPC.
 const BUILD_ID_HEADER: &str = "buildkit-controlapi-buildid";
 
-/// What the gateway does for clients that steer their build.
+/// Gateway API capabilities advertised to clients.
 const CAPABILITIES: [&str; 6] = [
     "solve.base",
     "return",
@@ -34,13 +34,13 @@ const CAPABILITIES: [&str; 6] = [
     "gateway.evaluate",
 ];
 
-/// Under which label clients find what `host-gateway` means.
+/// Worker label that tells clients the IP address of `host-gateway`.
 const HOST_GATEWAY_LABEL: &str = "org.mobyproject.buildkit.worker.moby.host-gateway-ip";
 
-/// What clients call all that builds keep.
+/// ID of the single record that represents the whole build cache.
 const CACHE_RECORD_ID: &str = "steps";
 
-/// Builds of one connection that nobody has ended; further ones are refused.
+/// Maximum unfinished builds per connection. Further builds are rejected.
 const MAX_JOBS: usize = 1024;
 
 /// One connection with its builds.
@@ -51,7 +51,7 @@ pub(crate) struct Connection {
     image_source: Option<Arc<dyn berth_engine::ImageSource>>,
 }
 
-/// Answers one call.
+/// Dispatches one RPC.
 pub(crate) async fn handle_rpc(
     connection: Arc<Connection>,
     request: Request<Incoming>,
@@ -86,7 +86,7 @@ pub(crate) async fn handle_rpc(
         ("moby.buildkit.v1.frontend.LLBBridge", "Solve") => {
             unary_response(connection.build(&build, call.read().await).await)
         }
-        // What was solved is made already.
+        // `Solve` builds eagerly, so there is nothing left to evaluate.
         ("moby.buildkit.v1.frontend.LLBBridge", "Evaluate") => unary_response(Ok(Empty {})),
         ("moby.buildkit.v1.frontend.LLBBridge", "Return") => {
             unary_response(connection.handle_return(&build, call.read().await))
@@ -103,17 +103,17 @@ pub(crate) async fn handle_rpc(
     })
 }
 
-/// What a client sends with a call.
+/// The request messages of an RPC.
 struct RequestStream(MessageReader<Incoming>);
 
 impl RequestStream {
     async fn read<M: Message + Default>(&mut self) -> Result<M, Status> {
         let message = self.0.next().await?;
-        message.ok_or_else(|| Status::new(Code::InvalidArgument, "a call without a message"))
+        message.ok_or_else(|| Status::new(Code::InvalidArgument, "missing request message"))
     }
 }
 
-/// Graphs of operations are another builder's.
+/// Rejects LLB definitions and non-Dockerfile frontends.
 fn check_supported(definition: Option<&Definition>, frontend: &str) -> Result<(), Status> {
     let unsupported = |feature: &str| {
         let reason = format!("{feature} is not supported by this engine: it builds Dockerfiles only");
@@ -128,7 +128,7 @@ fn check_supported(definition: Option<&Definition>, frontend: &str) -> Result<()
     }
 }
 
-/// What other builds have made for this one.
+/// Resolves inputs produced by other builds to image IDs.
 fn input_images(inputs: &BTreeMap<String, Definition>) -> Result<BTreeMap<String, String>, Status> {
     let images = inputs.iter().map(|(name, definition)| {
         let image = definition.image().ok_or_else(|| {
@@ -144,7 +144,7 @@ fn to_status(failure: berth_engine::Failure) -> Status {
     Status::new(Code::Unknown, failure.to_string())
 }
 
-/// Ends what is told of a build with the call that began it.
+/// Closes a build's progress stream when its `Solve` call ends.
 struct JobGuard<'a> {
     connection: &'a Connection,
     reference: &'a str,
@@ -154,7 +154,7 @@ struct JobGuard<'a> {
 impl Drop for JobGuard<'_> {
     fn drop(&mut self) {
         self.job.progress.close();
-        // Else it stays for a client that has yet to ask.
+        // Keep the job if the client has not called `Status` yet.
         if self.job.progress.has_subscriber() {
             self.connection.remove_job(self.reference);
         }
@@ -175,14 +175,14 @@ impl Connection {
         }
     }
 
-    /// A build by its name; the calls of one build may come in any order.
+    /// Gets or creates the job for `reference`, because a build's RPCs may arrive in any order.
     fn job(&self, reference: &str) -> Result<Arc<Job>, Status> {
         let mut jobs = self.jobs.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(job) = jobs.get(reference) {
             return Ok(Arc::clone(job));
         }
         if reference.is_empty() || jobs.len() >= MAX_JOBS {
-            let reason = "a build without a name, or too many at once";
+            let reason = "missing build reference, or too many concurrent builds";
             return Err(Status::new(Code::ResourceExhausted, reason));
         }
         let job = Arc::new(Job::new(reference));
@@ -244,7 +244,7 @@ impl Connection {
             guard.job.export_files(&self.shared, &plan, (id, &before)).await?;
         }
         let exported = image.into_iter().flat_map(|id| {
-            // Such an image has no manifest yet, so its id stands for both.
+            // A newly built image has no manifest yet, so its ID serves as both digests.
             ["containerimage.digest", "containerimage.config.digest"]
                 .map(|name| (name.to_owned(), id.clone()))
         });
@@ -263,10 +263,15 @@ impl Connection {
         if job.progress.is_closed() {
             self.remove_job(&reference);
         }
-        updates.ok_or_else(|| Status::new(Code::FailedPrecondition, "somebody else listens to this build"))
+        updates.ok_or_else(|| {
+            Status::new(
+                Code::FailedPrecondition,
+                "another client is already subscribed to this build",
+            )
+        })
     }
 
-    /// What builds keep, as one thing: its parts depend on each other.
+    /// Reports the build cache as a single record, because its entries depend on each other.
     async fn disk_usage(&self) -> Result<DiskUsageResponse, Status> {
         let entries = self
             .shared
@@ -293,7 +298,7 @@ impl Connection {
         let request = request?;
         let is_filtered = request.filter.iter().any(|filter| !filter.is_empty());
         if is_filtered || request.keep_duration != 0 || request.keep_bytes != 0 {
-            let reason = "pruning a part of what builds keep is not supported by this engine";
+            let reason = "pruning part of the build cache is not supported by this engine";
             return Err(Status::new(Code::Unimplemented, reason));
         }
         let (steps, size) = self
@@ -305,7 +310,7 @@ impl Connection {
             .map_err(to_status)?;
         let (sender, records) = mpsc::channel(1);
         if !steps.is_empty() || size > 0 {
-            // There is room for one.
+            // Cannot fail: the channel has capacity for one record.
             let _ = sender.try_send(UsageRecord {
                 id: CACHE_RECORD_ID.to_owned(),
                 size: i64::try_from(size).unwrap_or(i64::MAX),
@@ -337,7 +342,7 @@ impl Connection {
         let request = request?;
         let job = self.job(build)?;
         if let Err(error) = check_supported(request.definition.as_ref(), &request.frontend) {
-            // Nothing can come of it: also the call that has begun the build ends.
+            // The build cannot succeed, so also fail the `Solve` call that started it.
             job.set_result(Err(error.clone()));
             return Err(error);
         }

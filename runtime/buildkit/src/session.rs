@@ -1,4 +1,4 @@
-//! Connections on which clients answer, by the ids that their builds name.
+//! Client session connections, indexed by session ID.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,23 +13,23 @@ use tokio::time::timeout;
 use crate::caller::SessionCaller;
 use berth_grpc::{Code, Status};
 
-/// Connections at once. Further ones are closed, and their builds say that there is no session.
+/// Maximum concurrent sessions. Further connections are closed, and their builds fail with "no active session".
 const MAX_SESSIONS: usize = 1024;
 
-/// The longest id: clients take 25 letters.
+/// Maximum session ID length. Clients use 25 characters.
 const MAX_ID_LEN: usize = 256;
 
 /// How long a build waits for its session: the client opens both at the same time.
 const SESSION_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Bytes of one call that may wait to be read: the files of a build come here.
+/// HTTP/2 flow control window per stream, sized for build context transfers.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 
-/// The same for a whole connection. HTTP/2 breaks one off on which many short messages wait, and counts them by a share of this:
-/// clients tell of each file in a message of its own, so that the window of the call has to stop them first.
+/// HTTP/2 connection window. The HTTP/2 library aborts a connection with too many small frames buffered,
+/// relative to this size. Clients send one message per file, so the stream window must throttle them first.
 const CONNECTION_WINDOW_BYTES: u32 = 64 << 20;
 
-/// All that are open.
+/// All open sessions.
 #[derive(Debug)]
 pub(crate) struct Sessions {
     open: watch::Sender<BTreeMap<String, SessionCaller>>,
@@ -37,7 +37,7 @@ pub(crate) struct Sessions {
 }
 
 impl Sessions {
-    /// None yet; so long their clients may pause.
+    /// Creates an empty session table. `idle_timeout` limits how long a client may stall.
     pub(crate) fn new(idle_timeout: StallPolicy) -> Self {
         Self {
             open: watch::Sender::new(BTreeMap::new()),
@@ -45,16 +45,14 @@ impl Sessions {
         }
     }
 
-    /// Keeps one until the client closes it.
+    /// Registers a session and drives its connection until the client closes it.
     pub(crate) async fn run(
         &self,
         id: String,
         connection: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     ) {
         if id.is_empty() || id.len() > MAX_ID_LEN || self.open.borrow().len() >= MAX_SESSIONS {
-            return tracing::warn!(
-                "a session of BuildKit was refused: it has no usable id, or there are too many"
-            );
+            return tracing::warn!("BuildKit session rejected: invalid ID or too many sessions");
         }
         let opened = http2::Builder::new(TokioExecutor::new())
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
@@ -63,18 +61,18 @@ impl Sessions {
             .await;
         let (sender, connection) = match opened {
             Ok(opened) => opened,
-            Err(error) => return tracing::debug!(%error, "a session of BuildKit did not begin"),
+            Err(error) => return tracing::debug!(%error, "BuildKit session handshake failed"),
         };
         let caller = SessionCaller::new(sender, self.idle_timeout.clone());
         self.open
             .send_modify(|open| drop(open.insert(id.clone(), caller)));
         if let Err(error) = connection.await {
-            tracing::debug!(%error, "a session of BuildKit broke off");
+            tracing::debug!(%error, "BuildKit session connection failed");
         }
         self.open.send_modify(|open| drop(open.remove(&id)));
     }
 
-    /// Whom to ask for what a build needs.
+    /// Waits for session `id` and returns its RPC client.
     pub(crate) async fn find(&self, id: &str) -> Result<SessionCaller, Status> {
         let mut changes = self.open.subscribe();
         let found = timeout(

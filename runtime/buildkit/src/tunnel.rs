@@ -1,5 +1,5 @@
-//! A session inside of a call: what the client would write to a connection of its own comes in messages. Newer clients have
-//! sessions that way which serve several builds.
+//! A session tunnelled through a streaming RPC instead of its own connection. Newer clients use this for
+//! sessions shared by several builds.
 
 use std::sync::Arc;
 
@@ -12,10 +12,10 @@ use crate::Shared;
 use crate::proto::session::Piece;
 use berth_grpc::MessageReader;
 
-/// Bytes that may be on their way in each direction.
+/// Buffer size in each direction.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Answers the client in the session with this id until either side ends it.
+/// Runs the tunnelled session `id` until either side closes it.
 pub(crate) fn open(
     shared: Arc<Shared>,
     id: String,
@@ -30,7 +30,7 @@ pub(crate) fn open(
                 break;
             }
         }
-        // The session ends by that.
+        // EOF closes the session.
         let _ = to.shutdown().await;
     };
     let outbound = async move {

@@ -1,4 +1,4 @@
-//! The announcer of a host: it registers the cluster's containers that run there, on a lease of its own.
+//! A simulated host's announcer: registers the cluster containers running on that host, under its own lease.
 
 use berth_scheduler::{Placement, fence, is_superseded, keys};
 use berth_wire::transaction::{Condition, SetWrite, Transaction, Write};
@@ -8,16 +8,16 @@ use crate::network::{Body, RequestOrigin, Response};
 use crate::process::{set_with_ttl, unconditional_txn};
 use crate::world::{Wake, World};
 
-/// Seconds of its lease.
+/// TTL of the announcer's lease.
 const LEASE_TTL_SECS: u64 = 30;
-/// Milliseconds between two renewals.
+/// Interval between lease renewals.
 const RENEWAL_INTERVAL_MS: u64 = 10_000;
-/// Milliseconds for which it waits after a rejected write.
+/// Delay after a rejected write, in milliseconds.
 const RETRY_INTERVAL: u64 = 500;
 
 #[derive(Debug, Default)]
 pub(crate) struct Announcer {
-    /// Its pending requests, other than renewals.
+    /// Number of pending requests, excluding lease renewals.
     pending: usize,
     pub(crate) paused_until: u64,
 }
@@ -73,7 +73,7 @@ impl World {
         self.announce(host);
     }
 
-    /// Compares what runs with the host's keys in the store, and writes each difference.
+    /// Reconciles the host's registrations in the store with its running containers.
     pub(crate) fn announce(&mut self, host: usize) {
         let machine = &self.hosts[host];
         let process = machine.process.as_ref().expect("a process");

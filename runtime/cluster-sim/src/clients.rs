@@ -13,26 +13,26 @@ use crate::network::RequestOrigin;
 use crate::process::unconditional_txn;
 use crate::world::{Event, GIB, World, host_index};
 
-/// Milliseconds after which a client takes its request back.
+/// Milliseconds after which a client withdraws its request.
 const CLIENT_TIMEOUT: u64 = 5_000;
 
-/// What a client has asked for, and what it may expect by now.
+/// The container that a client requested, and its currently expected state.
 #[derive(Debug, Default)]
 pub(crate) struct Expectation {
     pub(crate) restarts: bool,
-    /// It must never run twice.
+    /// The container must never run on two hosts at once.
     pub(crate) is_at_most_once: bool,
-    /// The value of the label `disk` that its host must have.
+    /// Required value of the host's `disk` label.
     pub(crate) disk: Option<&'static str>,
-    /// No other container with this mark may be on its host.
+    /// The container must not share a host with another that has this flag.
     pub(crate) has_anti_affinity: bool,
-    /// The store has taken the request.
+    /// The store has accepted the request.
     pub(crate) is_accepted: bool,
-    /// The store has heard that it runs, and nothing that may end it has happened since.
+    /// The container was reported as running, and nothing that could stop it has happened since.
     pub(crate) must_run: bool,
-    /// A client has stopped it.
+    /// A client has stopped the container.
     pub(crate) is_stopped: bool,
-    /// A client has removed it, or it may have gone with its host or with a backup.
+    /// A client removed the container, or it may have been lost with its host or in a backup restore.
     pub(crate) may_be_gone: bool,
     origin_host: usize,
     since: u64,
@@ -43,7 +43,7 @@ fn rule(text: &str) -> Rule {
 }
 
 impl World {
-    /// A host that a client can talk to.
+    /// Picks a random host; `None` if it is down or paused.
     pub(crate) fn random_live_host(&mut self) -> Option<usize> {
         let host = self.rng.usize(..self.hosts.len());
         self.is_up(host).then_some(host)
@@ -93,7 +93,7 @@ impl World {
         }
     }
 
-    /// A client whose host has not seen a move yet asks for a container.
+    /// Requests a container through a host that has not yet seen a container move.
     pub(crate) fn request_during_move(&mut self, host: usize) {
         if self.is_up(host) {
             let state = Rc::clone(&self.process(host).state);
@@ -190,7 +190,7 @@ impl World {
         }
     }
 
-    /// The client of `docker run` waits until its container is made, and starts it.
+    /// Like `docker run`, polls until the container is created and then starts it.
     pub(crate) fn poll(&mut self, id: &str) {
         let (state, expectation) = (Rc::clone(&self.keyspace.head), &self.expectations[id]);
         let (origin_host, waited) = (expectation.origin_host, self.now - expectation.since);
@@ -295,7 +295,7 @@ impl World {
     }
 }
 
-/// Makes a request share something, and notes where the asked host sees that.
+/// Adds a colocation constraint to a request and pins it to the host where the receiving host sees the shared resource.
 fn colocation(request: &mut Request, state: &State, tie: LocalResource) {
     let users = state.containers.iter().filter(|(id, container)| {
         let is_named = matches!(&tie, LocalResource::Container(named) if named == *id);

@@ -1,4 +1,4 @@
-//! The engine of a host: it carries the agent's steps out, slowly and not always.
+//! A simulated container engine: executes the agent's steps with random delays and failures.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use crate::network::{RequestOrigin, Response};
 use crate::process::RETRY_INTERVAL;
 use crate::world::{Host, Wake, World};
 
-/// A step that is under way, with the documents that it began with.
+/// A step in progress, with the container's state from when it started.
 #[derive(Debug)]
 pub(crate) struct Task {
-    /// None for a write, which the store carries out.
+    /// `None` for a write, which the store executes.
     step: Option<ReconcileStep>,
     container: Container,
 }
@@ -35,7 +35,7 @@ impl World {
         let mut steps = agent.reconcile(&state, &machine.local);
         let registered = self.keyspace.registered_by.get(agent.host);
         steps.retain(|(id, step)| {
-            // An eviction is confirmed when the announcer has taken the instance out, and not before.
+            // An eviction is confirmed only after the announcer has deregistered the instance.
             let is_confirmation =
                 matches!(step, ReconcileStep::Write(_)) && state.eviction(agent.host, id).is_some();
             let is_early = (is_confirmation || matches!(step, ReconcileStep::Release(_)))
@@ -60,7 +60,7 @@ impl World {
             self.write(host, RequestOrigin::Agent(id.to_owned()), transaction);
             return None;
         }
-        self.trace_line(|| format!("begins: h{host} {id} {step:?}"));
+        self.trace_line(|| format!("step starts: h{host} {id} {step:?}"));
         self.check_step(host, id, &step);
         let mut delay = match step {
             ReconcileStep::Fetch | ReconcileStep::Prefetch(_) => self.rng.u64(50..600),
@@ -160,7 +160,8 @@ impl World {
         }
     }
 
-    /// Images come from hosts that are up. In the calm a registry has them too: else one that only a lost host had would never heal.
+    /// Fetches an image from a live host. Once fault injection stops, a registry has it too; otherwise an
+    /// image held only by a lost host would be unrecoverable.
     fn fetch(&mut self, host: usize, image: &str) -> bool {
         let is_up = |host: &&Host| host.process.is_some() && self.now >= host.partitioned_until;
         let mut others = self.hosts.iter().filter(is_up);
@@ -215,7 +216,7 @@ impl World {
         if self.observed(host, id).is_none() || !self.launch(host, id) {
             return false;
         }
-        self.observed(host, id).expect("a copy").run_state = RunState::Running;
+        self.observed(host, id).expect("an instance").run_state = RunState::Running;
         self.record_check(self.check_ports(host, id));
         true
     }
@@ -231,7 +232,7 @@ impl World {
         }
     }
 
-    /// The program of a container is killed. With a restart policy it is about to be started again.
+    /// Kills a container's process. With a restart policy, the container is queued for restart.
     pub(crate) fn kill_container(&mut self, host: usize, id: String) {
         if self.expectations[&id].restarts {
             self.hosts[host].running.remove(&id);
@@ -241,7 +242,7 @@ impl World {
         }
     }
 
-    /// All containers of a host end.
+    /// Kills the host's daemon and all its containers.
     pub(crate) fn power_off(&mut self, host: usize) {
         self.kill_process(host);
         for id in std::mem::take(&mut self.hosts[host].running) {
@@ -249,7 +250,7 @@ impl World {
         }
     }
 
-    /// A container that is bound to its host starts without the cluster's confirmation.
+    /// Starts the containers pinned to this host, which need no confirmation from the cluster.
     pub(crate) fn start_pinned(&mut self, host: usize) {
         let machine = &mut self.hosts[host];
         if machine.waiting.is_empty() {

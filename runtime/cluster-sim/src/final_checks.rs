@@ -1,4 +1,4 @@
-//! What has to hold when the faults end, and 20 s later.
+//! Checks that run when fault injection stops, and 20 s later.
 
 use berth_scheduler::{Container, RunState, Scheduler, State};
 use berth_wire::cluster::Availability;
@@ -7,7 +7,7 @@ use crate::invariants::{CheckResult, group_of, is_pinned, require};
 use crate::world::{World, host_index};
 
 impl World {
-    /// A state that was followed event by event and one that was read at once give the same decisions.
+    /// The scheduler must decide the same on a state built from watch events as on one built from a full read.
     pub(crate) fn check_equal_decisions(&mut self) {
         let followed = &self.keyspace.head;
         let Some(role) = &followed.scheduler else {
@@ -19,7 +19,7 @@ impl World {
         };
         let are_equal = decide(followed) == decide(&self.keyspace.read_full_state());
         self.record_check(require(are_equal, 5, || {
-            "equal states give other decisions".to_owned()
+            "equal states give different decisions".to_owned()
         }));
     }
 
@@ -46,8 +46,8 @@ impl World {
         let group = group_of(state, id);
         let mut hosts = group.iter().filter_map(|(_, entry)| entry.host());
         let reports = group.iter().filter_map(|(_, entry)| entry.report.as_ref());
-        // A backup may hold the lease of a host that said that it would be back, which lasts a minute. A hand-over from that
-        // host waits too, since its instance may still run.
+        // A backup may contain the one-minute lease of a host that shut down gracefully. A handover from that
+        // host also waits, since its instance may still be running.
         if hosts
             .clone()
             .chain(reports.map(|report| report.placement.host.as_str()))
@@ -58,14 +58,14 @@ impl World {
         let waits = container.plan.as_ref().map_or("", |plan| &plan.waits);
         let Some(host) = container.host().filter(|_| container.observed().is_some()) else {
             return require(!waits.is_empty(), 6, || {
-                format!("{id} is not made, and has no reasons")
+                format!("{id} is not created and has no wait reason")
             });
         };
         let bound = group.iter().filter(|(_, entry)| is_pinned(entry));
         let is_held = bound.count() > 0;
         let is_split = hosts.any(|other| other != host);
         require(!is_split || !waits.is_empty(), 4, || {
-            format!("the group of {id} is torn apart")
+            format!("the group of {id} is split across hosts")
         })?;
         if state.is_lost(host) {
             let moves = expectation.restarts && container.run_state() == RunState::Running && !is_held;
@@ -78,7 +78,7 @@ impl World {
         self.check_instance(id, container, host, is_split)
     }
 
-    /// A container whose host is there.
+    /// Checks a container whose host is not lost.
     fn check_instance(&self, id: &str, container: &Container, host: &str, is_split: bool) -> CheckResult {
         let (state, machine) = (&self.keyspace.head, &self.hosts[host_index(host)]);
         let describe = |label: &str| format!("{id} on {host} {label}");
@@ -88,7 +88,7 @@ impl World {
             .get(id)
             .and_then(|instance| instance.observed.as_ref());
         require(container.is_settled() && instance.is_some(), 8, || {
-            describe("is not made")
+            describe("is not created")
         })?;
         let runs = machine.running.contains(id);
         require(runs || !self.expectations[id].must_run, 8, || {
@@ -104,7 +104,7 @@ impl World {
             || describe("is wrongly registered"),
         )?;
         require(is_split || container.order.is_none(), 8, || {
-            describe("still has an order")
+            describe("still has a pending move request")
         })?;
         let is_explained = is_split || container.plan.as_ref().is_some_and(|plan| !plan.stays.is_empty());
         require(
@@ -114,7 +114,7 @@ impl World {
         )
     }
 
-    /// A host that is there has the instances that the store has placed on it, and no other.
+    /// A live host must have exactly the instances that the store has placed on it.
     fn check_host(&self, host: usize) -> CheckResult {
         let (state, machine) = (&self.keyspace.head, &self.hosts[host]);
         let name = machine.document.id.as_str();
@@ -147,7 +147,9 @@ impl World {
                 let is_placed = placement.is_some_and(|placement| {
                     placement.host == name && Some(placement.generation) == generation
                 });
-                require(is_placed, 8, || format!("{name} has a superseded copy of {id}"))
+                require(is_placed, 8, || {
+                    format!("{name} has a superseded instance of {id}")
+                })
             })
     }
 }

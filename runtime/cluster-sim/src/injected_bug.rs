@@ -1,39 +1,40 @@
-//! Planted faults: conditions that are taken out of transactions on their way, and models that lie, so that the product needs no hook.
+//! Injected bugs that the simulator must detect. They strip conditions from transactions in transit or alter
+//! simulated components, so production code needs no hooks.
 
 use berth_wire::cluster::DIRECTORY;
 use berth_wire::transaction::Transaction;
 
 use crate::network::RequestOrigin;
 
-/// The conditions that are removed from transactions, or another planted fault.
+/// A deliberately injected bug, usually a condition removed from transactions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum InjectedBug {
-    /// The scheduler's, on the key `scheduler`.
+    /// Drops the scheduler's transaction condition on the `scheduler` key.
     Term,
-    /// An agent's, on the place of a container.
+    /// Drops the agent's transaction condition on a container's placement.
     Placement,
-    /// An announcer's, on the place of a container.
+    /// Drops the announcer's transaction condition on a container's placement.
     Fence,
-    /// An agent's, on its lease.
+    /// Drops the agent's transaction condition on its own lease.
     OwnLease,
-    /// The scheduler's, on the leases of the hosts that a container leaves and goes to.
+    /// Drops the scheduler's transaction conditions on the leases of a move's source and target hosts.
     Leases,
-    /// The scheduler's, on the registrations of a lost host.
+    /// Drops the scheduler's transaction condition on a lost host's registrations.
     Registrations,
-    /// Everybody's, on the report of a container.
+    /// Drops every writer's transaction condition on a container's status report.
     Report,
-    /// An agent's, on an eviction.
+    /// Drops the agent's transaction condition on an eviction.
     Eviction,
-    /// The scheduler's, on what an operator has said about a host.
+    /// Drops the scheduler's transaction condition on a host's operator settings.
     Settings,
-    /// The keeper kills no container at its deadline.
+    /// The keeper ignores fencing deadlines.
     Keeper,
-    /// A host that takes its lease again believes a state from before that.
+    /// A host that reacquires its lease trusts cluster state from before the reacquisition.
     LeaseClock,
 }
 
 impl InjectedBug {
-    /// All of them.
+    /// All injected bugs.
     pub const ALL: [Self; 11] = [
         Self::Term,
         Self::Placement,

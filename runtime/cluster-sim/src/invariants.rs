@@ -1,4 +1,4 @@
-//! What has to hold at every write and every step. The numbers are those of the list in `docs/TESTING.md`.
+//! Invariants checked on every write and step, numbered as in `docs/TESTING.md`.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -13,17 +13,17 @@ use crate::network::{Message, RequestOrigin};
 use crate::process::lease_value;
 use crate::world::{World, host_index};
 
-/// The conditions and writes of one transaction that the store takes.
+/// The store's limit on conditions plus writes in one transaction.
 const MAX_TXN_OPS: usize = 100;
 
-/// An invariant that broke.
+/// An invariant violation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
-    /// Its number, from 1 to 9.
+    /// The invariant's number, from 1 to 9.
     pub invariant: u8,
     /// The simulator's time, in milliseconds.
     pub time: u64,
-    /// What was seen.
+    /// Description of the violation.
     pub description: String,
 }
 
@@ -37,7 +37,7 @@ impl fmt::Display for Violation {
     }
 }
 
-/// The number of an invariant that broke, and words.
+/// On failure, the number of the violated invariant and a description.
 pub(crate) type CheckResult = Result<(), (u8, String)>;
 
 pub(crate) fn require(holds: bool, invariant: u8, description: impl FnOnce() -> String) -> CheckResult {
@@ -55,7 +55,7 @@ pub(crate) fn is_pinned(container: &Container) -> bool {
     })
 }
 
-/// The made containers that a container shares something with, through others too, and itself.
+/// A container's colocation group: itself and every created container that shares a resource with it, transitively.
 pub(crate) fn group_of<'a>(state: &'a State, id: &'a str) -> Vec<(&'a str, &'a Container)> {
     let mut group: Vec<_> = state
         .containers
@@ -93,7 +93,7 @@ pub(crate) fn group_of<'a>(state: &'a State, id: &'a str) -> Vec<(&'a str, &'a C
 
 impl World {
     pub(crate) fn record_violation(&mut self, invariant: u8, description: String) {
-        self.trace_line(|| format!("invariant {invariant} breaks: {description}"));
+        self.trace_line(|| format!("invariant {invariant} violated: {description}"));
         let time = self.now;
         self.violation.get_or_insert(Violation {
             invariant,
@@ -108,7 +108,8 @@ impl World {
         }
     }
 
-    /// Two hosts may have an instance, and hosts claim theirs back whatever else they have been given meanwhile.
+    /// Whether a backup was restored. After that, two hosts may have the same container, and hosts reclaim
+    /// theirs regardless of newer placements.
     pub(crate) fn is_restored(&self) -> bool {
         self.keyspace.epoch > 0
     }
@@ -116,7 +117,10 @@ impl World {
     pub(crate) fn check_sent(&mut self, purpose: &RequestOrigin, transaction: &Transaction) {
         let parts = transaction.conditions.len() + transaction.writes.len();
         if parts > MAX_TXN_OPS || transaction.writes.is_empty() {
-            self.record_violation(6, format!("the store takes no transaction of {parts} parts"));
+            self.record_violation(
+                6,
+                format!("the store would reject a transaction with {parts} operations"),
+            );
         }
         if self.is_quiet {
             self.record_violation(
@@ -141,7 +145,7 @@ impl World {
             .get(id)
             .is_some_and(|instance| instance.staged.is_some() && machine.local.failures.contains_key(id));
         let is_evicted = is_staged || state.eviction(&machine.document.id, id).is_some();
-        // After a restored backup an instance also gives way to a later one that has run.
+        // After a restore, an instance is also superseded by a newer one that has been started.
         let later = state
             .containers
             .get(id)
@@ -153,7 +157,7 @@ impl World {
         }
     }
 
-    /// An engine refuses an id or a name that it has already.
+    /// The engine rejects a duplicate container ID or name.
     pub(crate) fn check_create(&self, host: usize, id: &str, name: &str) -> CheckResult {
         let instances = &self.hosts[host].local.instances;
         let mut names = instances
@@ -161,11 +165,11 @@ impl World {
             .filter_map(|instance| Some(&instance.observed.as_ref()?.name));
         let is_free = !instances.contains_key(id) && (self.is_restored() || names.all(|other| other != name));
         require(is_free, 3, || {
-            format!("h{host} makes {id}, and has its id or its name already")
+            format!("h{host} creates {id} with a duplicate ID or name")
         })
     }
 
-    /// An engine cannot start a container whose port another one has.
+    /// The engine cannot start a container whose port is in use.
     pub(crate) fn check_ports(&self, host: usize, id: &str) -> CheckResult {
         let machine = &self.hosts[host];
         let ports = |id: &str| &machine.local.instances[id].request.requirements.reserved.ports;
@@ -209,7 +213,7 @@ impl World {
         }
     }
 
-    /// What the client may expect grows with what the store has heard.
+    /// Tightens the client's expectation once the store has accepted the container or recorded it as running.
     fn on_container_update(&mut self, message: &Message, id: &str, container: &Container) {
         let is_restored = self.is_restored();
         let expectation = self.expectation(id);
@@ -225,7 +229,7 @@ impl World {
             return;
         }
         if old.observed().is_none() {
-            return self.count("refusals");
+            return self.count("rejections");
         }
         self.count("gone with a removed host");
         let group = group_of(&message.view, id);
@@ -236,7 +240,7 @@ impl World {
             .host()
             .is_some_and(|host| self.hosts[host_index(host)].is_gone);
         self.record_check(require(is_left && is_own, 7, || {
-            format!("the scheduler removes {id}, whose host is there")
+            format!("the scheduler removes {id}, whose host still exists")
         }));
         let stays = group.iter().any(|(_, entry)| is_pinned(entry));
         let expectation = self.expectation(id);
@@ -264,7 +268,7 @@ impl World {
             };
             self.count(label);
             self.record_check(require(!is_pinned(old), 4, || {
-                format!("{id} is bound to {from}, and moves")
+                format!("{id} moves although it is pinned to {from}")
             }));
             self.record_check(require(!self.scenario.quorum_loss_only, 7, || {
                 format!("{id} moves for a lost quorum")
@@ -273,7 +277,7 @@ impl World {
                 || !before.registrations.contains_key(from)
                 || !message.view.is_lost(from);
             self.record_check(require(is_gone, 1, || {
-                format!("{id} leaves the lost {from}, whose announcer is there")
+                format!("{id} leaves the lost {from}, whose announcer is still registered")
             }));
             let has_cause =
                 new.is_claimed() || before.is_lost(from) || has_move_reason(&message.view, id, from);
@@ -299,7 +303,7 @@ impl World {
         instances.iter().try_for_each(|(host, generation)| {
             let is_placed = placement
                 .is_some_and(|placement| placement.host == *host && placement.generation == *generation);
-            // A client's removal and the announcer's word of it cross.
+            // A client's removal races with the announcer's deregistration.
             let is_removed =
                 self.expectations[id].may_be_gone && !self.hosts[host_index(host)].running.contains(id);
             let is_old = state
@@ -309,15 +313,15 @@ impl World {
             require(
                 is_placed || is_old || is_removed || state.eviction(host, id).is_some(),
                 1,
-                || format!("{id} is registered by {host}, and its place is {placement:?}"),
+                || format!("{id} is registered by {host}, but its placement is {placement:?}"),
             )
         })
     }
 
-    /// The hard conditions, counted without the scheduler's ledger.
+    /// Checks the hard placement constraints independently of the scheduler's own accounting.
     fn check_fit(&self, before: &State, id: &str, new: &Container) -> CheckResult {
         let (state, expectation) = (&self.keyspace.head, &self.expectations[id]);
-        let host = new.host().expect("a place");
+        let host = new.host().expect("a placement");
         let machine = &self.hosts[host_index(host)];
         let describe = |label: &str| format!("{id} is placed on {host}: {label}");
         require(before.is_ready(host), 3, || describe("it has no lease"))?;
@@ -348,7 +352,7 @@ impl World {
             memory += requirements.reserved.memory;
             cpus += requirements.reserved.nano_cpus;
             let are_free = requirements.reserved.ports.iter().all(|port| ports.insert(port));
-            require(are_free, 3, || describe("a port is given twice"))?;
+            require(are_free, 3, || describe("a port is allocated twice"))?;
         }
         require(
             machine.local_reserved_memory + memory <= machine.document.memory,
@@ -358,12 +362,12 @@ impl World {
         require(
             cpus <= u64::from(machine.document.cpus) * 1_000_000_000,
             3,
-            || describe("too few processors"),
+            || describe("not enough CPUs"),
         )
     }
 }
 
-/// Whether the scheduler has seen a reason for a container to leave a host that has its lease.
+/// Whether the scheduler's view justifies moving a container off a host that still holds its lease.
 fn has_move_reason(view: &State, id: &str, from: &str) -> bool {
     let is_drained = !view.is_lost(from) && view.availability(from) == Availability::Drain;
     let mut group = group_of(view, id).into_iter();
@@ -372,13 +376,13 @@ fn has_move_reason(view: &State, id: &str, from: &str) -> bool {
             .any(|(_, entry)| entry.order.is_some() || entry.failed().is_some() || entry.host() != Some(from))
 }
 
-/// Nothing is applied under a term, a lease or a place that is over.
+/// No write may be applied under a stale scheduler term, lease or placement.
 fn check_writer(message: &Message, before: &State, changed: &[String]) -> CheckResult {
     let host = format!("h{}", message.host);
     if message.purpose == RequestOrigin::Scheduler {
         let term = |state: &State| state.scheduler.as_ref().map(|role| role.index);
         return require(term(before) == term(&message.view), 2, || {
-            format!("{host} schedules in a term that is over")
+            format!("{host} schedules in a stale term")
         });
     }
     let RequestOrigin::Agent(id) = &message.purpose else {
@@ -389,10 +393,10 @@ fn check_writer(message: &Message, before: &State, changed: &[String]) -> CheckR
     }
     let has_lease = before.leases.get(&host) == Some(&lease_value(message.process));
     require(has_lease, 2, || {
-        format!("{host} writes of {id} under a lease that is over")
+        format!("{host} updates {id} under an expired lease")
     })?;
     let placement = |state: &State| Some(state.containers.get(id)?.placement.as_ref()?.index);
     require(placement(before) == placement(&message.view), 2, || {
-        format!("{host} writes of {id} under a place that is over")
+        format!("{host} updates {id} under a stale placement")
     })
 }

@@ -1,4 +1,4 @@
-//! Containers that must never run twice: the keeper of a host kills each at its deadline, also without a process.
+//! Fencing of at-most-once containers: the keeper kills each at its deadline, even while the daemon is down.
 
 use std::time::Duration;
 
@@ -9,11 +9,11 @@ use crate::invariants::{CheckResult, require};
 use crate::process::LEASE_TTL_SECS;
 use crate::world::{Event, World};
 
-/// Milliseconds between two looks of a keeper.
+/// Interval between the keeper's deadline checks.
 const POLL_INTERVAL_MS: u64 = 50;
 
 impl World {
-    /// The clock of a host. That of every other one is 1 % slower than the store's.
+    /// A host's local clock. On even-numbered hosts it runs 1 % slower than the store's.
     pub(crate) fn clock(&self, host: usize) -> Duration {
         Duration::from_micros(self.now * if host.is_multiple_of(2) { 990 } else { 1_000 })
     }
@@ -24,7 +24,7 @@ impl World {
             .is_some_and(|expectation| expectation.is_at_most_once)
     }
 
-    /// What the process of a host knows of a container's deadline.
+    /// A container's fencing deadline, as computed by the host's daemon.
     fn deadline(&mut self, host: usize, id: &str) -> Duration {
         let machine = &mut self.hosts[host];
         let (Some(process), Some(instance)) = (&mut machine.process, machine.local.instances.get(id)) else {
@@ -39,7 +39,7 @@ impl World {
             .deadline(&process.state, agent, id, instance.generation)
     }
 
-    /// Runs the program of a container, unless its deadline has passed.
+    /// Starts a container's process, unless its fencing deadline has passed.
     pub(crate) fn launch(&mut self, host: usize, id: &str) -> bool {
         if self.is_at_most_once(id) {
             let deadline = self.deadline(host, id);

@@ -1,4 +1,4 @@
-//! The real store, with the state after each of its events: hosts share these versions.
+//! Wraps the real store and keeps the cluster state after each event. Simulated hosts share these versions.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
@@ -8,7 +8,7 @@ use berth_store::{Command, Condition, HISTORY_EVENTS, Key, Kind, NodeView, Put, 
 use berth_wire::cluster::DIRECTORY;
 use berth_wire::transaction::{Transaction, Write};
 
-/// Where announcers register: `/services/ID/HOST` holds the generation of the instance.
+/// Key prefix for registrations: `/services/ID/HOST` holds the instance's generation.
 pub(crate) const SERVICES: &str = "/services/";
 
 #[derive(Debug, Clone, Default)]
@@ -17,9 +17,9 @@ pub(crate) struct Keyspace {
     /// Cluster time in milliseconds.
     pub(crate) time: u64,
     pub(crate) head: Rc<State>,
-    /// The last versions; the newest is `head`.
+    /// Recent state versions; the newest is `head`.
     versions: VecDeque<Rc<State>>,
-    /// How many versions there have been.
+    /// Total number of state versions so far.
     pub(crate) position: usize,
     /// How many backups were restored.
     pub(crate) epoch: u64,
@@ -44,7 +44,7 @@ fn condition(value: Option<&String>, index: Option<u64>) -> Condition {
     }
 }
 
-/// The command that the store's HTTP side makes of a transaction.
+/// Converts a transaction to a store command, as the HTTP API does.
 pub(crate) fn command(transaction: &Transaction) -> Kind {
     let conditions = transaction.conditions.iter().map(|entry| Requirement {
         key: key(&entry.key),
@@ -98,7 +98,7 @@ impl Keyspace {
         self.store.next_deadline().is_some_and(|due| due < self.time)
     }
 
-    /// Returns the keys that have changed, or none if the store refuses.
+    /// Returns the changed keys, or `None` if the store rejects the command.
     pub(crate) fn apply(&mut self, kind: Kind) -> Option<Vec<String>> {
         let cluster_ms = self.time;
         let applied = self.store.apply(&Command { cluster_ms, kind }).ok()?;
@@ -141,13 +141,13 @@ impl Keyspace {
         }
     }
 
-    /// The state at a position; none after a gap.
+    /// The state at `position`, or `None` if it is no longer in the history.
     pub(crate) fn version(&self, position: usize) -> Option<&Rc<State>> {
         let back = self.position.checked_sub(position)?;
         self.versions.get(self.versions.len().checked_sub(back + 1)?)
     }
 
-    /// The state as a read of the whole directory gives it.
+    /// Builds the state from a recursive read of the cluster directory.
     pub(crate) fn read_full_state(&self) -> State {
         let mut state = State::default();
         if let Ok(directory) = self.store.view().get(&key(DIRECTORY), true) {
@@ -156,7 +156,8 @@ impl Keyspace {
         state
     }
 
-    /// Restores a backup with its indexes. Only the version counter keeps growing, as it does on a host that lists again.
+    /// Restores a backup, including its indexes. Only the version counter keeps increasing, as on a host that
+    /// reloads the state.
     pub(crate) fn restore(&mut self, backup: Self) {
         let mut state = State::clone(&backup.head);
         state.version = self.head.version + 1;

@@ -1,7 +1,8 @@
-//! The seeded simulator of a cluster: the real keyspace, scheduler and agent, with engines, announcers, clients and a network that
-//! fail as a seed says.
+//! Deterministic cluster simulator: the real keyspace, scheduler and agent, with simulated engines,
+//! announcers, clients and network whose faults depend on a seed.
 //!
-//! [`run`] plays one seed: load with faults, then calm, then the last checks. The same seed gives the same trace.
+//! [`run`] simulates one seed: load with faults, a fault-free recovery period, then final checks. The same
+//! seed gives the same trace.
 
 #![forbid(unsafe_code)]
 

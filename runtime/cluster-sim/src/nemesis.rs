@@ -1,4 +1,4 @@
-//! The faults of hosts and of the store, and how often a seed has each kind.
+//! Fault injection for hosts and the store, with per-seed fault rates.
 
 use berth_scheduler::keys;
 use berth_wire::cluster::Availability;
@@ -9,32 +9,32 @@ use crate::network::{Message, RequestOrigin};
 use crate::process::unconditional_txn;
 use crate::world::{Event, Wake, World, host_index};
 
-/// What one seed is like. Shares are in percent.
+/// Simulation parameters derived from the seed. Rates are in percent.
 #[derive(Debug)]
 pub(crate) struct Scenario {
     pub(crate) is_large: bool,
     /// When the last fault ends.
     pub(crate) faults_end_at: u64,
-    /// The store loses its quorum, and nothing else goes wrong: then nothing may move or stop.
+    /// The only fault is loss of quorum, so no container may move or stop.
     pub(crate) quorum_loss_only: bool,
     pub(crate) has_backups: bool,
     pub(crate) has_operator: bool,
-    /// Of messages: those that are lost, those that are doubled, and those that are late.
+    /// Percentage of messages that are dropped; the same rate applies to duplication and delay.
     pub(crate) message_fault_percent: u32,
-    /// Of an engine's steps: those that fail.
+    /// Percentage of engine steps that fail.
     pub(crate) step_failure_percent: u32,
-    /// Of a watcher's reads: those that end before the newest event.
+    /// Percentage of watch reads that stop before the newest event.
     pub(crate) partial_read_percent: u32,
-    /// Of what clients do: that which follows the last thing at once.
+    /// Percentage of client actions that immediately follow the previous one.
     pub(crate) rapid_action_percent: u32,
-    /// Of moves: those in which one of the two hosts is struck.
+    /// Percentage of container moves that trigger a fault on the source or target host.
     move_fault_percent: u32,
-    /// Milliseconds that a watcher is behind at most, unless a fault holds it.
+    /// Maximum watch lag in the absence of faults.
     pub(crate) max_watch_lag_ms: u64,
     pub(crate) initial_containers: usize,
-    /// Members of a group that needs several transactions to move.
+    /// Size of a colocation group large enough to need several transactions to move.
     pub(crate) large_group_size: usize,
-    /// What clients do at once, and how many hosts one fault strikes.
+    /// Number of client actions per round, and of hosts affected by one fault.
     pub(crate) burst: usize,
 }
 
@@ -99,7 +99,7 @@ impl World {
         }
     }
 
-    /// The host of a container, that of the scheduler, or any.
+    /// Picks a random container's host or the scheduler's host, falling back to any host.
     pub(crate) fn busy_host(&mut self) -> usize {
         let state = &self.keyspace.head;
         let host = if self.rng.usize(..5 * self.scenario.burst) == 0 {
@@ -111,7 +111,8 @@ impl World {
         host.map_or_else(|| self.rng.usize(..self.hosts.len()), host_index)
     }
 
-    /// Races are rare by chance alone, so faults follow moves: the old host comes back, or one of the two fails.
+    /// Provokes races that chance rarely produces: right after a move, the old host returns or one of the two
+    /// hosts fails.
     pub(crate) fn inject_move_fault(&mut self, from: usize, to: usize) {
         if !self.fails(self.scenario.move_fault_percent) {
             return;
@@ -131,7 +132,7 @@ impl World {
         }
     }
 
-    /// The announcer of a lost host is back, before its agent, just when the scheduler has ended its lease.
+    /// Reconnects a lost host's announcer before its agent, just after the scheduler has revoked the announcer's lease.
     pub(crate) fn inject_announcer_race(&mut self, message: &Message, host: usize) {
         if message.purpose == RequestOrigin::Scheduler
             && self.hosts[host].process.is_some()
@@ -147,7 +148,7 @@ impl World {
         if self.now >= self.scenario.faults_end_at || self.hosts[host].process.is_none() {
             return;
         }
-        // Most faults end near the end of a lease, or well after it.
+        // Most faults last about as long as the lease TTL, or much longer.
         let range = [1..3_000, 6_000..10_500, 6_000..10_500, 9_000..25_000][self.rng.usize(..4)].clone();
         let span = self.fault_duration(range);
         let (end, machine) = (self.now + span, &mut self.hosts[host]);
@@ -168,13 +169,13 @@ impl World {
             ..67 => "crashes",
             67..73 => {
                 self.set_lease(host, true);
-                "graceful ends"
+                "graceful shutdowns"
             }
             90.. if (gone + 1) * 2 < self.hosts.len() => {
                 self.hosts[host].is_gone = true;
                 self.power_off(host);
                 self.allow_instance_loss(host);
-                "hosts lost for ever"
+                "hosts lost permanently"
             }
             _ => {
                 self.power_off(host);
@@ -186,7 +187,7 @@ impl World {
         self.schedule_event(span, Event::Boot(host));
     }
 
-    /// After a restored backup a host may be the only one that knows of a container.
+    /// After a restore, a host may hold the only record of a container, so that container may be lost with it.
     fn allow_instance_loss(&mut self, host: usize) {
         for id in self.hosts[host].local.instances.keys() {
             if let Some(expectation) = self.expectations.get_mut(id).filter(|_| self.keyspace.epoch > 0) {
@@ -196,7 +197,7 @@ impl World {
     }
 
     fn lose_quorum(&mut self, max_duration: u64) {
-        // Between two losses every host has the time to renew its lease.
+        // Leave time between two quorum losses for every host to renew its lease.
         if self.now >= self.quorum_at + 4_000 {
             self.quorum_at = self.now + self.fault_duration(1..max_duration);
             let end = self.quorum_at;
@@ -214,7 +215,8 @@ impl World {
         self.record("partitions of most hosts", format_args!("until {end}"));
     }
 
-    /// `berth hosts rm` for a host that is lost for ever; without one, an operator pauses a host for the scheduler to overlook.
+    /// Simulates `berth hosts rm` for a permanently lost host. If there is none, pauses a random host so that
+    /// the scheduler skips it.
     fn remove_gone_host(&mut self) {
         let Some(origin_host) = self.random_live_host() else {
             return;
@@ -243,7 +245,7 @@ impl World {
 
     pub(crate) fn back_up_or_restore(&mut self) {
         let Some(backup) = self.backup.take() else {
-            self.trace_line(|| "a backup is made".to_owned());
+            self.trace_line(|| "backup taken".to_owned());
             self.backup = Some(self.keyspace.clone());
             return;
         };

@@ -13,15 +13,15 @@ use crate::world::{Event, Wake, World, host_index};
 /// Milliseconds after which a sender gives up waiting.
 const TIMEOUT: u64 = 2_000;
 
-/// Who in a process has sent something.
+/// The daemon component that sent a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum RequestOrigin {
     Scheduler,
-    /// The agent, about this container.
+    /// The agent, for the container with this ID.
     Agent(String),
-    /// A write that takes or renews the host's lease.
+    /// A write that acquires or renews the host's lease.
     Lease(LeaseWrite),
-    /// The renewal of the announcer's.
+    /// A renewal of the announcer's lease.
     AnnouncerRenewal,
     AnnouncerLease,
     Announcer,
@@ -40,11 +40,11 @@ pub(crate) enum Response {
 #[derive(Debug)]
 pub(crate) enum Body {
     Transaction(Transaction),
-    /// The key of a lease, its value and its seconds.
+    /// Lease key, value and TTL in seconds.
     Renewal(String, String, u64),
 }
 
-/// A request, with what its sender knew.
+/// A request, with the sender's view of the state when it was sent.
 #[derive(Debug)]
 pub(crate) struct Message {
     pub(crate) host: usize,
@@ -88,7 +88,7 @@ impl World {
             return self.wake(host, TIMEOUT, Wake::Response(purpose, Response::Unknown));
         }
         if self.fails(flaky) {
-            self.count("requests doubled");
+            self.count("requests duplicated");
             let delay = self.fault_duration(1..12_000);
             self.schedule_event(delay, Event::Arrive(Rc::clone(&message), false));
         }
@@ -158,7 +158,7 @@ impl World {
         response
     }
 
-    /// The leader proposes a tick as soon as something is due.
+    /// Expires keys like the Raft leader, which proposes a tick as soon as a TTL runs out.
     pub(crate) fn expire(&mut self) {
         while self.keyspace.is_due() {
             let before = Rc::clone(&self.keyspace.head);
@@ -168,7 +168,8 @@ impl World {
         }
     }
 
-    /// Tells the watchers. Of 1,000 hosts only those hear at once whom a change concerns; the others when they renew their leases.
+    /// Notifies watchers. In a 1,000-host run only affected hosts are notified immediately; the rest catch up
+    /// when they renew their leases.
     fn notify_watchers(&mut self, before: &State, changed: &[String]) {
         let head = Rc::clone(&self.keyspace.head);
         for key in changed {

@@ -1,4 +1,4 @@
-//! The process of a host, as far as it is not pure: it keeps its lease, follows the store, and drives scheduler and agent.
+//! Simulates the I/O side of a host's daemon: renews its lease, watches the store, and drives the scheduler and agent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -13,12 +13,12 @@ use crate::keyspace::command;
 use crate::network::{Body, RequestOrigin, Response};
 use crate::world::{Wake, World};
 
-/// Seconds of a lease, and of one that says [`AWAY`].
+/// TTL of a host lease, and of a lease with the value [`AWAY`].
 pub(crate) const LEASE_TTL_SECS: u64 = 9;
 const AWAY_LEASE_TTL_SECS: u64 = 60;
-/// Milliseconds between two renewals.
+/// Interval between lease renewals.
 const RENEWAL_INTERVAL_MS: u64 = 3_000;
-/// Milliseconds for which a refused writer waits, unless the state changes.
+/// Milliseconds to wait after a rejected write, unless the state changes first.
 pub(crate) const RETRY_INTERVAL: u64 = 100;
 
 #[derive(Debug)]
@@ -26,20 +26,20 @@ pub(crate) struct Process {
     pub(crate) number: u64,
     pub(crate) lease: String,
     pub(crate) state: Rc<State>,
-    /// The position and the epoch of its state; none before the first read.
+    /// History position and restore epoch of `state`; `None` before the first read.
     watch_position: Option<(usize, u64)>,
     is_notified: bool,
-    /// The times at which it will look anyway.
+    /// Times of the polls already scheduled.
     polls: BTreeSet<u64>,
     scheduler: Scheduler,
     pub(crate) lease_clock: LeaseClock,
-    /// The scheduler's pending transactions.
+    /// Number of pending scheduler transactions.
     pending: usize,
-    /// The index that the state must have before the next round.
+    /// Store index that the state must reach before the next scheduling round.
     awaited_index: u64,
-    /// After a rejected write: the version of the state then, and when the pause ends.
+    /// Backoff after a rejected write: the state version at that time, and when the backoff ends.
     pause: Option<(u64, u64)>,
-    /// The step that is under way for each container.
+    /// The step in progress for each container.
     pub(crate) tasks: BTreeMap<String, Task>,
     pub(crate) announcer: Announcer,
 }
@@ -114,7 +114,7 @@ impl World {
         self.wake(host, delay * 3, Wake::RenewAnnouncer);
     }
 
-    /// Ends the process of a host. Each of its steps was carried out or was not.
+    /// Kills a host's daemon. Each step in progress randomly completes or is lost.
     pub(crate) fn kill_process(&mut self, host: usize) {
         let Some(process) = self.hosts[host].process.take() else {
             return;
@@ -226,7 +226,8 @@ impl World {
         Write::set(keys::of("status", &machine.document.id), text)
     }
 
-    /// Reports the host's images unless the state has them: a late write or a backup may have put an older status there.
+    /// Publishes the host's images if the stored status differs: a delayed write or a restore may have left
+    /// an older one.
     fn publish(&mut self, host: usize) {
         let machine = &self.hosts[host];
         let process = machine.process.as_ref().expect("a process");
@@ -240,7 +241,7 @@ impl World {
         }
     }
 
-    /// The store has something that the process has not seen.
+    /// Schedules a watch read if the store has events that the daemon has not seen.
     pub(crate) fn notify(&mut self, host: usize) {
         let head = Some((self.keyspace.position, self.keyspace.epoch));
         let Some(process) = &mut self.hosts[host].process else {
@@ -256,7 +257,8 @@ impl World {
         self.wake(host, delay, Wake::AdvanceWatch);
     }
 
-    /// Takes some of the next events, which may end inside a transaction; or reads everything, at first and after a gap.
+    /// Applies some of the pending watch events, possibly stopping mid-transaction. Reloads the full state
+    /// initially and after a history gap.
     fn advance_watch(&mut self, host: usize) {
         let (head, epoch) = (self.keyspace.position, self.keyspace.epoch);
         let seen = self.process(host).watch_position;

@@ -1,4 +1,4 @@
-//! One seed from its beginning to its end.
+//! Runs the simulation for one seed.
 
 use std::collections::BTreeMap;
 
@@ -6,36 +6,36 @@ use crate::injected_bug::InjectedBug;
 use crate::invariants::Violation;
 use crate::world::{Event, World};
 
-/// Milliseconds after the last fault by which all has to be as asked.
+/// Time after the last fault within which the cluster must converge.
 const CONVERGENCE_TIMEOUT_MS: u64 = 20_000;
-/// Milliseconds after that in which no write is allowed. They are longer than the pause before a failed host tries again.
+/// Period after convergence in which no write is allowed. It is longer than a failed host's retry delay.
 const QUIET_PERIOD_MS: u64 = 7_000;
 
-/// What to play.
+/// Options of a simulation run.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Options {
-    /// It decides everything else.
+    /// RNG seed, which determines all other parameters.
     pub seed: u64,
-    /// 1,000 hosts, and not 3 to 12.
+    /// Simulates 1,000 hosts instead of 3 to 12.
     pub is_large: bool,
-    /// A planted fault.
+    /// A bug to inject.
     pub injected_bug: Option<InjectedBug>,
     /// Whether [`Outcome::trace`] is written.
     pub is_traced: bool,
 }
 
-/// What a seed came to.
+/// The result of a simulation run.
 #[derive(Debug, Clone)]
 pub struct Outcome {
-    /// The first invariant that broke; the run ended there.
+    /// The first invariant violation, which stopped the run.
     pub violation: Option<Violation>,
-    /// How often each thing happened.
+    /// Event counts by kind.
     pub counts: BTreeMap<&'static str, u64>,
     /// Every fault, step and transaction.
     pub trace: Vec<String>,
 }
 
-/// Plays one seed.
+/// Simulates one seed.
 #[must_use]
 pub fn run(options: Options) -> Outcome {
     let mut world = World::new(options);

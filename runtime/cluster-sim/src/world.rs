@@ -1,4 +1,4 @@
-//! All that a seed plays with, and the order in which things happen.
+//! The simulation's state and event queue.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -21,39 +21,39 @@ use crate::run::Options;
 /// Bytes in a gibibyte.
 pub(crate) const GIB: u64 = 1 << 30;
 
-/// A machine: what outlives its process.
+/// A simulated host: the state that survives a daemon restart.
 #[derive(Debug, Default)]
 pub(crate) struct Host {
     pub(crate) document: HostDocument,
-    /// Bytes that the containers of its own socket have reserved.
+    /// Bytes of memory reserved by local (non-cluster) containers.
     pub(crate) local_reserved_memory: u64,
     pub(crate) process: Option<Process>,
-    /// Its records and images; a process clears the failures when it starts.
+    /// The host's container records and images. The daemon clears recorded failures at startup.
     pub(crate) local: LocalState,
-    /// The containers whose programs run.
+    /// Running containers.
     pub(crate) running: BTreeSet<String>,
-    /// Those that start again after a reboot, when the cluster agrees.
+    /// Containers waiting for the cluster's confirmation to restart after a reboot.
     pub(crate) waiting: BTreeSet<String>,
-    /// When its keeper kills the containers that must never run twice, by its own clock.
+    /// Fencing deadlines of at-most-once containers, on the host's own clock.
     pub(crate) deadlines: BTreeMap<String, Duration>,
-    /// The state that its last process had, for what is bound.
+    /// The previous daemon's last cluster state, used to find the containers pinned to this host.
     pub(crate) last_state: Rc<State>,
-    /// It never comes back.
+    /// The host is permanently lost.
     pub(crate) is_gone: bool,
     pub(crate) paused_until: u64,
-    /// Nothing passes between it and the store.
+    /// The host is partitioned from the store until this time.
     pub(crate) partitioned_until: u64,
-    /// Its watch stalls, while its requests pass.
+    /// The host's watch stalls until this time, while its requests still get through.
     pub(crate) watch_stalled_until: u64,
-    /// Its engine fails to fetch, create and start.
+    /// The engine fails to fetch, create and start until this time.
     pub(crate) broken_until: u64,
 }
 
-/// What wakes a process.
+/// An event delivered to a host's daemon.
 #[derive(Debug)]
 pub(crate) enum Wake {
     Renew,
-    /// It finds out at once that its lease is missing.
+    /// The daemon notices immediately that its lease is gone and reacquires it.
     ReacquireLease,
     RenewAnnouncer,
     AdvanceWatch,
@@ -65,16 +65,16 @@ pub(crate) enum Wake {
 
 #[derive(Debug)]
 pub(crate) enum Event {
-    /// For the process of a host that has this number.
+    /// Wakes a daemon, identified by host index and process number.
     Wake(usize, u64, Wake),
     Arrive(Rc<Message>, bool),
     Boot(usize),
-    /// The keeper of a host looks at its deadlines.
+    /// A host's keeper checks its fencing deadlines.
     Deadline(usize),
     Load,
     Poll(String),
     Fault,
-    /// A backup is made, or the last one is restored.
+    /// Takes a backup, or restores the last one.
     Backup,
     HostFault(usize),
 }
@@ -90,9 +90,9 @@ pub(crate) struct World {
     /// The store has no quorum before this time.
     pub(crate) quorum_at: u64,
     pub(crate) hosts: Vec<Host>,
-    /// What clients have asked for, by the id of the container.
+    /// Client expectations by container ID.
     pub(crate) expectations: BTreeMap<String, Expectation>,
-    /// All is as asked, so that nothing may be written.
+    /// The cluster has converged, so any write is a violation.
     pub(crate) is_quiet: bool,
     pub(crate) violation: Option<Violation>,
     pub(crate) counts: BTreeMap<&'static str, u64>,
@@ -101,7 +101,7 @@ pub(crate) struct World {
     serial: u64,
 }
 
-/// The position of a host, from its id.
+/// Parses a host's index from its ID.
 pub(crate) fn host_index(host: &str) -> usize {
     let digits = host.trim_start_matches('h');
     digits.parse().expect("the id of a host")
@@ -115,7 +115,7 @@ impl World {
         } else {
             rng.usize(3..=12)
         };
-        // In a third of the runs the hosts are of a version without handovers.
+        // In a third of the runs, hosts run a version without handover support.
         let fact =
             (options.seed % 3 != 2).then(|| (berth_scheduler::HANDOVER_ATTRIBUTE.to_owned(), "1".to_owned()));
         let hosts = (0..count).map(|number| Host {
@@ -152,7 +152,7 @@ impl World {
         }
     }
 
-    /// A number that was not given before.
+    /// Returns a new unique number.
     pub(crate) fn next_serial(&mut self) -> u64 {
         self.serial += 1;
         self.serial
@@ -163,7 +163,7 @@ impl World {
         self.queue.insert(key, event);
     }
 
-    /// Wakes the present process of a host, and no later one.
+    /// Schedules a wakeup for the host's current daemon. It is dropped if the daemon restarts.
     pub(crate) fn wake(&mut self, host: usize, delay: u64, wake: Wake) {
         if let Some(process) = &self.hosts[host].process {
             self.schedule_event(delay, Event::Wake(host, process.number, wake));
@@ -174,12 +174,12 @@ impl World {
         self.rng.u32(..100) < percent
     }
 
-    /// Whether a fault of this likelihood happens; none does in the calm.
+    /// Returns true with the given probability, but never after fault injection has stopped.
     pub(crate) fn fails(&mut self, percent: u32) -> bool {
         self.now < self.scenario.faults_end_at && self.chance(percent)
     }
 
-    /// The length of a fault, which ends with the calm at the latest.
+    /// A random fault duration, capped at the end of fault injection.
     pub(crate) fn fault_duration(&mut self, range: Range<u64>) -> u64 {
         self.rng
             .u64(range)
@@ -196,7 +196,7 @@ impl World {
         }
     }
 
-    /// Counts and traces something that happens to a host or a container.
+    /// Counts and traces an event that affects a host or container.
     pub(crate) fn record(&mut self, label: &'static str, subject: impl std::fmt::Display) {
         self.count(label);
         self.trace_line(|| format!("{label}: {subject}"));

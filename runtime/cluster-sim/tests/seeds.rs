@@ -1,4 +1,4 @@
-//! Plays seeds: no invariant breaks, each planted fault is found, and a seed can be played again.
+//! Simulator tests: invariants hold, every injected bug is detected, and seeds are reproducible.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use berth_cluster_sim::{InjectedBug, Options, run};
 
-/// Seeds within which each planted fault has to show.
+/// Each injected bug must be detected within this many seeds.
 const MAX_SEEDS_PER_FAULT: u64 = 3_000;
 
 fn is_full() -> bool {
@@ -17,8 +17,11 @@ fn env_number(name: &str) -> Option<u64> {
     Some(std::env::var(name).ok()?.parse().expect("a number"))
 }
 
-/// Plays the seeds on two threads, prints what happened in all of them, and returns that.
-#[expect(clippy::print_stdout, reason = "the summary is for who runs the test")]
+/// Runs the seeds on two threads, then prints and returns the total event counts.
+#[expect(
+    clippy::print_stdout,
+    reason = "the summary is for the person running the test"
+)]
 fn run_seeds(seeds: Range<u64>, is_large: bool) -> BTreeMap<&'static str, u64> {
     let next = AtomicU64::new(seeds.start);
     let work = || {
@@ -73,7 +76,7 @@ fn small_clusters_keep_the_invariants() {
         "hand-overs",
         "aborted hand-overs",
         "returns",
-        "refusals",
+        "rejections",
         "orders",
         "restored backups",
         "hosts removed",
@@ -83,8 +86,8 @@ fn small_clusters_keep_the_invariants() {
     }
 }
 
-/// In the first a group's new host is lost when it has taken one member of two; in the second a hand-over waits for a host
-/// that has said that it would be back. In the others a backup is restored just after a handover.
+/// Regression seeds. First: a group's target host is lost after taking one of two containers. Second: a
+/// handover waits for a host that shut down gracefully. The rest: a backup is restored just after a handover.
 #[test]
 fn rare_seeds_keep_the_invariants() {
     for seed in [5_162, 9_701, 2_107, 2_784, 4_107] {
@@ -127,14 +130,14 @@ fn each_injected_bug_is_detected() {
             run(baseline).violation.is_none().then_some((seed, violation))
         });
         match found {
-            Some((seed, violation)) => println!("planted {injected_bug:?}: seed {seed}, {violation}"),
+            Some((seed, violation)) => println!("injected {injected_bug:?}: seed {seed}, {violation}"),
             None => missed.push(injected_bug),
         }
     }
     assert_eq!(missed, []);
 }
 
-/// With `BERTH_SIM_SEED` it plays that seed and prints the trace.
+/// If `BERTH_SIM_SEED` is set, runs that seed and prints its trace.
 #[test]
 fn a_seed_is_replayed_with_the_same_trace() {
     let requested_seed = env_number("BERTH_SIM_SEED");

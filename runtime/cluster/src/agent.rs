@@ -1,5 +1,5 @@
-//! The containers that this host runs for the cluster. [`berth_scheduler::Agent`] says what to do about each; this loop looks at the
-//! engine for it, and carries the steps out, one for a container at a time.
+//! Manages this host's cluster containers. [`berth_scheduler::Agent`] decides the steps; this loop observes
+//! the engine and executes them, one at a time per container.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::Ordering;
@@ -40,11 +40,11 @@ mod start_gate;
 pub(crate) mod status;
 pub(crate) mod steps;
 
-/// Pause after the engine or the store has failed.
+/// Retry delay after an engine or store error.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// Longest pause after the store has refused a write: the change that caused it is on its way.
+/// After a rejected write, how long to wait for the watch to deliver the conflicting change.
 const CONFLICT_TIMEOUT: Duration = Duration::from_millis(100);
-/// Containers that are worked on at a time; the others wait.
+/// Maximum number of containers processed concurrently.
 const MAX_CONCURRENT_STEPS: usize = 256;
 
 /// The agent's state, which the router and the heartbeat read too.
@@ -57,14 +57,14 @@ pub(crate) struct AgentState {
     pub(crate) fencing: Fencing,
     interrupted: start_gate::InterruptedContainers,
     pub(crate) events: EngineEvents,
-    /// The short ids of the containers that are registered in the store; none until that is known.
+    /// Short IDs of the containers registered in the store; `None` until known.
     pub(crate) registered: watch::Sender<Option<BTreeSet<String>>>,
     pub(crate) fetching: ImageFetches,
     /// See [`berth_scheduler::HostFaults::strays`].
     pub(crate) strays: watch::Sender<BTreeSet<String>>,
-    /// Containers of one group need the same network at the same moment.
+    /// Serializes network creation, because a group's containers need the same network simultaneously.
     network_lock: tokio::sync::Mutex<()>,
-    /// The reservations of the containers of the host's own socket.
+    /// Resources reserved by local (non-cluster) containers.
     reserved: Mutex<Reserved>,
 }
 
@@ -107,7 +107,7 @@ impl AgentState {
     }
 }
 
-/// How a step has ended.
+/// The result of a reconciliation step.
 #[derive(Debug, Default)]
 struct StepOutcome {
     /// The engine may have changed the container.
@@ -118,19 +118,19 @@ struct StepOutcome {
     warnings: Vec<String>,
 }
 
-/// Keeps the engine as the cluster wants it, until the host leaves or its process ends.
+/// Reconciles the engine with the cluster's desired state until the host leaves or the daemon exits.
 pub(crate) async fn run(agent: Arc<AgentState>) {
     let mut views = agent.store.view.clone();
     let mut observer = Observer::default();
     let mut working: JoinSet<StepOutcome> = JoinSet::new();
-    // By task: the container, or the image that is fetched in advance.
+    // Maps each task to the ID of its container, or of the image that it prefetches.
     let mut busy: HashMap<tokio::task::Id, String> = HashMap::new();
     let mut version = None;
     loop {
         let is_new = match observer.refresh(&agent).await {
             Ok(is_new) => is_new,
             Err(error) => {
-                tracing::debug!(reason = %error, "the engine does not respond yet");
+                tracing::debug!(reason = %error, "the engine is not responding yet");
                 sleep(RETRY_INTERVAL).await;
                 continue;
             }
@@ -159,7 +159,7 @@ pub(crate) async fn run(agent: Arc<AgentState>) {
                 if busy.len() < MAX_CONCURRENT_STEPS && taken.insert(name.clone()) {
                     let container = view.containers.get(&id).cloned().unwrap_or_default();
                     warn_if_missing(&agent, &id, &container);
-                    // After a partition the view catches up through placements that are long outdated.
+                    // After a partition, the watch replays placements that are long outdated.
                     let task = if step == ReconcileStep::Start && !agent.fencing.rules_out_failover(&view) {
                         working.spawn(postpone())
                     } else {
@@ -182,8 +182,8 @@ pub(crate) async fn run(agent: Arc<AgentState>) {
     }
 }
 
-/// Writes the missing records of containers that both the engine and the store have on this host, as after an old copy of the
-/// directory `cluster` was put back. Returns their ids: they must be observed again before any step.
+/// Recreates missing records for containers that both the engine and the store list on this host, e.g. after
+/// an old `cluster` directory was restored. Returns their IDs, which must be inspected again before any step.
 async fn recover_records(agent: &AgentState, state: &State) -> Vec<String> {
     let (strays, mut recovered) = (agent.strays.borrow().clone(), Vec::new());
     for id in strays {
@@ -292,7 +292,8 @@ async fn execute_step(
     outcome
 }
 
-/// A record outlasts the store's documents of its container, unless the disk or the store has gone back in time.
+/// Warns if the store lists a container here that has no local record, which happens only if the disk or the
+/// store was rolled back.
 fn warn_if_missing(agent: &AgentState, id: &str, container: &Container) {
     if container.is_settled()
         && container.host() == Some(&agent.identity.id)
@@ -305,7 +306,8 @@ fn warn_if_missing(agent: &AgentState, id: &str, container: &Container) {
     }
 }
 
-/// Once the mark of a restore is gone, other hosts trust this one's list of volumes while it is down.
+/// Clears the restore marker only once all volumes are reported: after that, other hosts trust this host's
+/// volume list while it is down.
 async fn confirm_restore(agent: &AgentState, transaction: &Transaction) -> StepOutcome {
     let names = agent.engines.local().volume_names().await;
     let view = agent.store.snapshot();
@@ -320,7 +322,7 @@ async fn confirm_restore(agent: &AgentState, transaction: &Transaction) -> StepO
     }
 }
 
-/// Runs a step that is repeated until it succeeds; true if it has.
+/// Attempts a step that the agent retries until it succeeds. Returns whether this attempt succeeded.
 async fn try_step(id: &str, step: impl Future<Output = Result<(), ClusterError>>) -> bool {
     let Err(error) = step.await else { return true };
     tracing::warn!(container = id, reason = %error, "cannot finish the move of a container");
@@ -333,11 +335,12 @@ fn is_evicted(agent: &AgentState, id: &str) -> bool {
     agent.store.snapshot().eviction(&agent.identity.id, id).is_some() && agent.records.get(id).is_none()
 }
 
-/// With `releases` the write lets another host register the container, so this host's registration has to be gone first.
+/// Commits a transaction. If `releases` is set, it lets another host register the container, so this host
+/// must deregister it first.
 async fn write(agent: &AgentState, id: &str, transaction: &Transaction, releases: bool) -> StepOutcome {
     let (mut registered, short) = (agent.registered.subscribe(), id.get(..SHORT_ID).unwrap_or(id));
     let gone = registered.wait_for(|all| all.as_ref().is_some_and(|all| !all.contains(short)));
-    // A container of the host's own socket can have the same id, and stays registered.
+    // A local (non-cluster) container can have the same ID, and stays registered.
     let is_stray = agent.strays.borrow().contains(id);
     if releases && !is_stray && timeout(RETRY_INTERVAL, gone).await.is_err() {
         return StepOutcome::default();
@@ -352,5 +355,5 @@ async fn write(agent: &AgentState, id: &str, transaction: &Transaction, releases
     StepOutcome::default()
 }
 
-/// Warnings of the engine, by container.
+/// Engine warnings by container ID.
 type Warnings = BTreeMap<String, Vec<String>>;

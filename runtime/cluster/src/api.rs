@@ -1,4 +1,4 @@
-//! The cluster's routes at the host's own socket: Docker's `swarm` and `node`, and Berth's own below `/berth`.
+//! Cluster routes on the host's local socket: Docker's `swarm` and `node` APIs, and Berth's own under `/berth`.
 
 mod hosts;
 mod machines;
@@ -28,7 +28,7 @@ use crate::transport::http::encode;
 
 pub use placement::check_label;
 
-/// The routes of one cluster.
+/// HTTP router for the cluster API.
 #[derive(Debug, Clone)]
 pub struct Api(Router);
 
@@ -65,7 +65,7 @@ impl Api {
         Self(router.with_state(cluster))
     }
 
-    /// Handles a request, whose `path` is decoded and has no version. None if there is no such route.
+    /// Handles a request. `path` is already decoded and has no API version prefix. Returns `None` for an unknown route.
     pub async fn handle(
         mut self,
         method: &str,
@@ -102,7 +102,7 @@ fn respond(document: &impl Serialize) -> ApiResult {
 /// Docker's clients do not always send a content type, so axum's `Json` would refuse them.
 fn parse<T: DeserializeOwned>(body: &Bytes) -> Result<T, ClusterError> {
     serde_json::from_slice(body)
-        .map_err(|error| ClusterError::bad_request(format!("the request cannot be read: {error}")))
+        .map_err(|error| ClusterError::bad_request(format!("invalid request body: {error}")))
 }
 
 /// A boolean query parameter, by the rules of Docker's API.
@@ -122,7 +122,7 @@ struct ForceQuery {
     force: Flag,
 }
 
-/// Extracts the host's parts for a route that needs a cluster. A machine with a copied disk may only read.
+/// Axum extractor for routes that require cluster membership. A host running from a cloned disk is read-only.
 #[derive(Debug)]
 struct InCluster(Arc<JoinedHost>);
 

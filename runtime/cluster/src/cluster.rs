@@ -1,4 +1,5 @@
-//! The cluster of this process: forming one, joining, leaving, and everything that runs as long as the host belongs to it.
+//! This daemon's cluster membership: creating, joining and leaving a cluster, and the tasks that run while it
+//! is joined.
 //!
 //! ```text
 //!   no cluster ──► up ──────────────► member ──► leave ──► no cluster
@@ -6,8 +7,8 @@
 //!                              └─────────┘  when the cluster wants one more member (see `roles`)
 //! ```
 //!
-//! One change happens at a time. What makes a host belong to the cluster, its document on the disk, is written last and removed first:
-//! a process that is killed in between finds itself on one of the two sides, and the same command can be given again.
+//! Membership changes are serialized. The host file on disk, which marks the host as joined, is written last
+//! and removed first, so a crash leaves it either joined or not, and the command can be retried.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -55,12 +56,12 @@ mod renewal;
 pub use duplicate::is_duplicate;
 pub use member::role_of;
 
-/// What a cluster has to know of this process.
+/// Daemon settings that the cluster needs.
 #[derive(Debug, Clone)]
 pub struct ClusterSettings {
-    /// Where the process keeps its data; the cluster has a folder in it.
+    /// The daemon's data directory. Cluster files are in a subdirectory.
     pub data_dir: PathBuf,
-    /// The engine's own socket.
+    /// Path of the local engine socket.
     pub engine: PathBuf,
     /// Berth's version.
     pub version: String,
@@ -68,20 +69,20 @@ pub struct ClusterSettings {
     pub host_name: String,
     /// The directory in the store where containers are registered.
     pub services: String,
-    /// The labels that the process was started with.
+    /// Host labels given at daemon startup.
     pub labels: BTreeMap<String, String>,
-    /// What constraints can ask for without a label.
+    /// Built-in host attributes that placement constraints can match.
     pub facts: BTreeMap<String, String>,
-    /// The engine's own bridge, which leads to no other host.
+    /// The engine's bridge interface, whose address is never advertised to other hosts.
     pub bridge: String,
-    /// For how long a member of the store may be silent before a gateway takes its place.
+    /// How long a store member may be down before a gateway replaces it.
     pub replace_member_after: Duration,
 }
 
-/// The parts of a host that belongs to a cluster. Each loop gets only those that it uses.
+/// The components of a host that has joined a cluster. Each task gets only those that it uses.
 #[derive(Debug)]
 pub(crate) struct JoinedHost {
-    /// The last attempt of this gateway to become a member, if that has failed.
+    /// This gateway's last attempt to become a store member, if it failed.
     promotion: watch::Sender<Option<FailedPromotion>>,
     pub(crate) identity: Arc<Identity>,
     pub(crate) store: Arc<ClusterStore>,
@@ -108,19 +109,19 @@ impl JoinedHost {
     }
 }
 
-/// Everything that ends when the host leaves.
+/// Tasks and listeners that stop when the host leaves the cluster.
 #[derive(Debug)]
 struct ClusterTasks {
     joined: Arc<JoinedHost>,
     _tasks: JoinSet<()>,
-    /// Those that tell the others of this host.
+    /// Tasks that write to the store on this host's behalf.
     agents: JoinSet<()>,
     relay: Option<Relay>,
-    /// Where the store of this host serves clients, if it is a member.
+    /// Client address of the local store, if this host is a member.
     member_address: watch::Sender<Option<SocketAddr>>,
 }
 
-/// The cluster of this process, if there is one.
+/// Manages this daemon's cluster membership, if any.
 #[derive(Debug)]
 pub struct Cluster {
     settings: ClusterSettings,
@@ -128,7 +129,7 @@ pub struct Cluster {
     store_control: Arc<dyn StoreControl>,
     /// A client of the store at this host's own address, served by a member or a gateway.
     store: EtcdClient,
-    /// One change at a time.
+    /// Serializes membership changes.
     change_lock: tokio::sync::Mutex<()>,
     running: Mutex<Option<ClusterTasks>>,
     /// See [`crate::MemberSettings::odd_voters`].
@@ -138,7 +139,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// A process without a cluster, as yet. `store` is a client of its own addresses.
+    /// Creates the manager in the unjoined state. `store` is a client for this daemon's own client addresses.
     #[must_use]
     pub fn new(
         settings: ClusterSettings,
@@ -159,13 +160,13 @@ impl Cluster {
         })
     }
 
-    /// Ends everything of this process that belongs to the cluster; the host stays one.
+    /// Stops all cluster tasks without leaving the cluster.
     pub fn stop(&self) {
         *self.running() = None;
     }
 
-    /// The engine is about to end, and changes of its containers are no longer reported. If they keep running, the lease is
-    /// stretched, so that nothing moves during an upgrade.
+    /// Stops reporting container changes before the engine shuts down. If the containers keep running,
+    /// extends the lease so that nothing fails over during an upgrade.
     pub async fn on_engine_shutdown(&self, keeps_containers: bool) {
         let Some(joined) = self.joined() else { return };
         self.stop_agents().await;
@@ -176,75 +177,76 @@ impl Cluster {
         }
     }
 
-    /// How containers are to be registered; none without a cluster.
+    /// Settings for registering containers; `None` outside a cluster.
     #[must_use]
     pub fn advertised(&self) -> Option<ClusterRegistration> {
         let joined = self.joined().filter(|joined| !joined.identity.is_duplicate());
         joined.map(|joined| joined.advertised())
     }
 
-    /// The engine wants to start a container after its own start. None lets it; otherwise the future resolves when the cluster has said
-    /// whether the container is still this host's.
+    /// Gates a container restart at engine startup. `None` allows it immediately; otherwise the future
+    /// resolves to whether the container still belongs to this host.
     pub fn delay_start(&self, id: &str) -> Option<impl Future<Output = bool> + Send + use<>> {
         self.joined()?.agent.delay_start(id)
     }
 
-    /// Whether a container that an outage has ended starts with the engine, whatever its restart policy says.
+    /// Whether a container stopped by an outage restarts with the engine, regardless of its restart policy.
     #[must_use]
     pub fn should_resume(&self, id: &str, was_interrupted: bool, has_policy: bool) -> bool {
         self.joined()
             .is_some_and(|joined| joined.agent.should_resume(id, was_interrupted, has_policy))
     }
 
-    /// Whether the cluster has placed one of this host's containers.
+    /// Whether this local container is managed by the cluster.
     #[must_use]
     pub fn is_placed(&self, id: &str) -> bool {
         self.joined()
             .is_some_and(|joined| joined.agent.records.get(id).is_some())
     }
 
-    /// Whether one of this host's containers moves or waits for its start, so that a prune must leave it.
+    /// Whether a container is moving or waiting to start, and so must not be pruned.
     #[must_use]
     pub fn is_needed(&self, id: &str) -> bool {
         self.joined().is_some_and(|joined| joined.agent.is_needed(id))
     }
 
-    /// Whether a move has begun to stop one of this host's containers.
+    /// Whether a move has started stopping this container.
     #[must_use]
     pub fn is_leaving(&self, id: &str) -> bool {
         self.joined().is_some_and(|joined| joined.agent.is_leaving(id))
     }
 
-    /// The settings or the state of one of this host's containers have changed.
+    /// Notifies the agent that a container's settings or state changed.
     pub fn on_container_changed(&self, id: &str) {
         if let Some(joined) = self.joined() {
             joined.agent.events.mark_container_changed(id);
         }
     }
 
-    /// The engine has started that container, or will not.
+    /// Called once the engine has started a delayed container or decided not to.
     pub fn finish_delayed_start(&self, id: &str) {
         if let Some(joined) = self.joined() {
             joined.agent.finish_delayed_start(id);
         }
     }
 
-    /// For a container that must never run twice, the time since the boot at which it has to be killed.
+    /// The fencing deadline of an at-most-once container: the time since boot at which it must be killed.
     #[must_use]
     pub fn deadline(&self, id: &str) -> Option<Duration> {
         self.joined()?.agent.deadline(id)
     }
 
-    /// The same of all such containers, after each renewal of the host's lease. There is none after the host has left.
+    /// Subscribes to all fencing deadlines, updated on each lease renewal. Empty after the host leaves.
     #[must_use]
     pub fn deadlines(&self) -> watch::Receiver<BTreeMap<String, Duration>> {
         self.deadlines.subscribe()
     }
 
-    /// Resumes as the host that this one was, or as its [duplicate](is_duplicate). Its store has its role already.
+    /// Resumes cluster membership after a restart, as the host itself or as a [duplicate](is_duplicate). The
+    /// store must already run in its role.
     ///
     /// # Errors
-    /// When a port is taken or a file is missing.
+    /// Fails if a port is in use or a file is missing.
     pub async fn resume(&self, own: LocalHostConfig, is_duplicate: bool) -> Result<(), ClusterError> {
         let _guard = self.change_lock.lock().await;
         let listener = if is_duplicate {
@@ -263,10 +265,11 @@ impl Cluster {
         self.running().as_ref().map(|running| Arc::clone(&running.joined))
     }
 
-    /// Copies the image that a name means in the cluster to this host, and returns its id. None if no host has that name.
+    /// Resolves an image name across the cluster, copies the image to this host and returns its ID. `None` if
+    /// no host has it.
     ///
     /// # Errors
-    /// When it cannot be copied.
+    /// Fails if the image cannot be copied.
     pub async fn fetch_image(&self, name: &str) -> Result<Option<String>, ClusterError> {
         match self.joined() {
             Some(joined) => joined.router.fetch_image(name).await,
@@ -280,7 +283,7 @@ impl Cluster {
         self.joined().map(|joined| joined.identity.id.clone())
     }
 
-    /// Starts the tasks that speak for this host in the store.
+    /// Starts the tasks that write to the store on this host's behalf.
     fn start_agents(&self, joined: &Arc<JoinedHost>) -> JoinSet<()> {
         let mut agents = JoinSet::new();
         if joined.identity.is_duplicate() {
@@ -319,7 +322,7 @@ impl Cluster {
         agents.unwrap_or_default().shutdown().await;
     }
 
-    /// Starts everything of a host that belongs to a cluster. A duplicate has no port for other hosts, and only follows the state.
+    /// Starts all cluster tasks. A cloned host has no `listener` for peers and only watches the cluster state.
     async fn start(&self, own: LocalHostConfig, listener: Option<TcpListener>) -> Result<(), ClusterError> {
         let transport = Arc::new(PeerTransport::open(self.dir.clone())?);
         self.store_control.accept_hosts_keys(own.accepted_keys(), false);
@@ -426,7 +429,7 @@ impl Cluster {
     }
 }
 
-/// Opens the port for other hosts.
+/// Binds the cluster port that other hosts connect to.
 async fn listen(own: &LocalHostConfig) -> Result<TcpListener, ClusterError> {
     let address = own.listen;
     crate::transport::relay::bind(address).await.map_err(|error| {

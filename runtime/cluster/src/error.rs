@@ -1,4 +1,4 @@
-//! The errors of the cluster. Each has an HTTP status, and a message that names the next step where there is one.
+//! Cluster errors. Each has an HTTP status and a message that suggests a next step where possible.
 
 use berth_wire::failure::chain;
 use http::StatusCode;
@@ -9,7 +9,7 @@ pub enum ClusterError {
     /// The request is invalid.
     #[error("{0}")]
     BadRequest(String),
-    /// The caller is no host of the cluster, or its token has expired.
+    /// The caller is not a host of this cluster, or its token has expired.
     #[error("{0}")]
     Forbidden(String),
     /// No such host, container or route.
@@ -18,7 +18,7 @@ pub enum ClusterError {
     /// A name is in use.
     #[error("{0}")]
     Conflict(String),
-    /// A feature of Swarm that Berth lacks.
+    /// A Swarm feature that Berth does not implement.
     #[error("{0}")]
     NotImplemented(String),
     /// The request may succeed later.

@@ -1,4 +1,4 @@
-//! Who this host is: its id, its document, and the files and certificates that prove it.
+//! This host's identity: its ID, host record, certificates and files.
 
 pub(crate) mod ca;
 pub(crate) mod local_host;
@@ -15,11 +15,11 @@ use berth_wire::cluster::{HostDocument, SECRETS_FACT};
 use crate::error::ClusterError;
 use local_host::{ClusterDir, LocalHostConfig};
 
-/// What a duplicate logs, and responds to commands that it refuses.
+/// Logged on a cloned host, and returned for the commands that it rejects.
 pub(crate) const DUPLICATE_HOST_MESSAGE: &str = "this machine has a copied disk: another machine is the same host of the cluster, so this one takes no \
     part in it and serves no keys. Run berth leave here, and then berth join";
 
-/// The part of a host's document that its process is started with.
+/// The host record fields that are set at daemon startup.
 #[derive(Debug)]
 pub(crate) struct HostAttributes {
     pub(crate) version: String,
@@ -32,12 +32,12 @@ pub(crate) struct Identity {
     pub(crate) id: String,
     /// Held while certificates and keys are changed.
     pub(crate) credentials: tokio::sync::Mutex<()>,
-    /// The value of the host's lease, another one after each start.
+    /// Value of the host's lease key, regenerated at every start.
     pub(crate) lease: String,
     pub(crate) dir: ClusterDir,
     description: HostAttributes,
     own: Mutex<LocalHostConfig>,
-    /// Another machine is this host.
+    /// This machine is a clone: another machine has the same host identity.
     duplicate: AtomicBool,
 }
 
@@ -77,7 +77,7 @@ impl Identity {
         }
     }
 
-    /// Changes `host.json`, and then its copy in memory.
+    /// Updates `host.json` and then the in-memory copy.
     pub(crate) fn update_config(
         &self,
         change: impl FnOnce(&mut LocalHostConfig),
@@ -92,11 +92,11 @@ impl Identity {
         Ok(changed)
     }
 
-    /// The host's document in the store.
+    /// Builds this host's record for the store.
     pub(crate) fn document(&self) -> HostDocument {
         let own = self.own();
         HostDocument {
-            // With the number that its admission has added.
+            // Includes any numeric suffix added at admission.
             name: own.name.clone(),
             is_member: own.is_member,
             since: own.since,
@@ -127,7 +127,7 @@ impl Identity {
         self.duplicate.store(true, Ordering::Relaxed);
     }
 
-    /// An error on a duplicate.
+    /// Fails if this machine is a clone of another host.
     pub(crate) fn reject_on_duplicate(&self) -> Result<(), ClusterError> {
         if self.is_duplicate() {
             return Err(ClusterError::unavailable(DUPLICATE_HOST_MESSAGE));

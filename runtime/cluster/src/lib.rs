@@ -8,7 +8,7 @@
 //!                                                      └──► the store, for gateways
 //! ```
 //!
-//! A module imports only from those below it:
+//! Each module depends only on those listed below it:
 //!
 //! | module | job |
 //! |---|---|
@@ -24,8 +24,8 @@
 //!
 //! `schedule` and `agent` only carry out what [`berth_scheduler`] decides.
 //!
-//! The router forwards a request for a container byte by byte, on a connection of its own. Parsing and writing HTTP again would
-//! have to know each way in which Docker's clients turn a connection into a stream.
+//! The router proxies a container request as raw bytes, on a dedicated connection. Re-encoding HTTP would
+//! require handling every way in which Docker clients hijack a connection.
 #![forbid(unsafe_code)]
 
 mod agent;

@@ -1,12 +1,12 @@
-//! The cluster's own socket: Docker's API for the containers of all hosts.
+//! The cluster socket: a Docker API covering the containers of all hosts.
 //!
 //! ```text
 //!   head of a request ──► route ─────────┬─► one host: the connection is forwarded to its engine, byte by byte
 //!                                        └─► all hosts: they are asked at once, and their responses are merged
 //! ```
 //!
-//! Each request gets a connection of its own to the engine. The client's connection is kept for its next request, unless the request
-//! turns it into a stream or has a body of unknown or great length.
+//! Each request gets its own engine connection. The client connection is kept alive, unless the request
+//! hijacks it or has a large or unknown-length body.
 
 use std::collections::{HashMap, HashSet};
 use std::io;
@@ -56,13 +56,13 @@ mod volumes;
 
 /// How long a connection may wait for its next request; the engine has the same limit.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The response to something that is not HTTP, as dockerd has it.
+/// dockerd's response to a malformed HTTP request.
 const BAD_REQUEST: &[u8] =
     b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\nConnection: close\r\n\r\n400 Bad Request";
-/// Pause after an accept that failed.
+/// Delay after a failed `accept`.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The responses of hosts, this one first.
+/// Per-host responses, local host first.
 type Responses = Vec<(Arc<HostDocument>, Result<BufferedResponse, ClusterError>)>;
 
 /// Serves the cluster socket of a host.
@@ -72,17 +72,17 @@ pub(crate) struct Router {
     store: Arc<ClusterStore>,
     engines: Arc<Engines>,
     agent: Arc<AgentState>,
-    /// The hosts of processes that were added to containers lately.
+    /// Host ID of each recent exec instance, by exec ID.
     execs: Mutex<HashMap<String, String>>,
-    /// Names of `volume create` that no container has used yet.
+    /// Volumes from `volume create` that no container has used yet.
     requested_volumes: Mutex<HashSet<String>>,
-    /// When lost hosts last failed to respond about a volume.
+    /// When each lost host last failed to respond to a volume lookup.
     unresponsive_hosts: Mutex<HashMap<String, tokio::time::Instant>>,
 }
 
-/// Whose a request is.
+/// Where to route a request.
 enum Route {
-    /// That of a host, with this target.
+    /// Forward to this host ID, with this request target.
     Forward(String, String),
     /// The router responds itself.
     Respond(StatusCode, serde_json::Value),
@@ -110,7 +110,7 @@ impl Router {
     }
 
     pub(crate) async fn serve(self: Arc<Self>, listener: UnixListener) {
-        // They end with the router.
+        // Dropping the set aborts all client connections.
         let mut clients = JoinSet::new();
         loop {
             while clients.try_join_next().is_some() {}
@@ -120,12 +120,12 @@ impl Router {
                     let router = Arc::clone(&self);
                     clients.spawn(async move {
                         if let Err(error) = router.serve_connection(client).await {
-                            tracing::debug!(%error, "a client of the cluster's socket has left");
+                            tracing::debug!(%error, "cluster socket client disconnected");
                         }
                     });
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "a client of the cluster's socket was not taken");
+                    tracing::warn!(%error, "cannot accept a cluster socket connection");
                     sleep(RETRY_INTERVAL).await;
                 }
             }
@@ -143,7 +143,8 @@ impl Router {
             }
             let Some(mut head) = head? else { break };
             if head.method == "POST" && head.segments() == ["swarm", "leave"] {
-                // Leaving closes this socket with its connections, and the client still needs the response.
+                // Run detached: leaving closes this socket and its connections, but the client still needs
+                // the response.
                 let (router, route) = (
                     Arc::clone(self),
                     Route::Forward(self.identity.id.clone(), head.target.clone()),
@@ -159,7 +160,7 @@ impl Router {
         Ok(())
     }
 
-    /// True if the connection can take another request.
+    /// Serves one request. Returns whether the connection can be reused.
     async fn serve_request(
         self: &Arc<Self>,
         mut head: RequestHead,
@@ -252,7 +253,7 @@ impl Router {
         )
     }
 
-    /// Responds without an engine; true if the connection can take another request.
+    /// Responds directly, without an engine. Returns whether the connection can be reused.
     async fn respond(
         &self,
         head: &RequestHead,
@@ -282,7 +283,7 @@ impl Router {
         Ok(head.is_reusable)
     }
 
-    /// Whose a request is.
+    /// Decides where to route a request.
     async fn route(self: &Arc<Self>, head: &RequestHead, segments: &[&str]) -> Result<Route, ClusterError> {
         let local = || Ok(Route::Forward(self.identity.id.clone(), head.target.clone()));
         match (head.method.as_str(), segments) {
@@ -349,7 +350,7 @@ impl Router {
         }
     }
 
-    /// Whether this host has held its lease ever since the state that its view has.
+    /// Whether this host has held its lease continuously since the state in its view.
     fn had_lease(&self) -> bool {
         self.agent.fencing.rules_out_failover(&self.store.snapshot())
     }
@@ -367,13 +368,13 @@ impl Router {
         hosts.values().cloned().collect()
     }
 
-    /// Asks all engines at once, for a list. A host that is silent costs a second.
+    /// Queries all engines concurrently for a listing. An unresponsive host adds about a second.
     async fn query_all_hosts(self: &Arc<Self>, target: &str) -> Responses {
         self.query_hosts(target, |_| true, CONNECT_TIMEOUT + Duration::from_millis(50))
             .await
     }
 
-    /// Asks the other hosts for something that one of them may have: those with a lease, and the rest only if none of these has it.
+    /// Looks up an object on the other hosts: live hosts first, and lost hosts only if none of those has it.
     async fn query_other_hosts(self: &Arc<Self>, target: &str) -> Responses {
         let view = self.store.snapshot();
         let is_live = |host: &str| host != self.identity.id && !view.is_lost(host);
@@ -411,7 +412,7 @@ impl Router {
                 };
                 let response = tokio::time::timeout(limit, response).await;
                 let response =
-                    response.unwrap_or_else(|_| Err(ClusterError::unavailable("no answer in time")));
+                    response.unwrap_or_else(|_| Err(ClusterError::unavailable("request timed out")));
                 (host, response)
             });
         }

@@ -1,4 +1,4 @@
-//! Runs this host's scheduler: gives it the state and the time, and sends what it decides.
+//! Runs this host's scheduler: feeds it the cluster state and time, and commits its decisions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,12 +12,12 @@ use crate::identity::Identity;
 use crate::state::ClusterStore;
 use crate::state::commit::CommitOutcome;
 
-/// Transactions on their way at a time; together they share the store's flushes.
+/// Maximum transactions in flight. Concurrent writes share fsyncs.
 const MAX_CONCURRENT_WRITES: usize = 64;
-/// Longest pause after a rejected write: the change that caused it is on its way.
+/// After a rejected write, how long to wait for the watch to deliver the conflicting change.
 const CONFLICT_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Decides until the host leaves.
+/// Runs the scheduling loop until the host leaves the cluster.
 pub(crate) async fn run(identity: Arc<Identity>, store: Arc<ClusterStore>) {
     let mut scheduler = Scheduler::new(&identity.id, &identity.lease);
     let mut views = store.view.clone();

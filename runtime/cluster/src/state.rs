@@ -1,4 +1,4 @@
-//! The cluster's documents in the store: clients to write them, and a view that follows them.
+//! Access to the cluster state in the store: write clients, and a local view kept current by a watch.
 
 pub(crate) mod commit;
 pub(crate) mod view;
@@ -14,27 +14,27 @@ use tokio::sync::watch;
 use crate::error::ClusterError;
 use view::View;
 
-/// Timeout of lease renewals and of writes about containers, which are repeated.
+/// Timeout for lease renewals and container writes, which are retried.
 pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a request waits for the first read of the state; an election fits in.
+/// How long a request waits for the initial state sync. Long enough for a leader election.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
-/// Longest wait for a quorum read; an election fits in.
+/// Timeout for a quorum read. Long enough for a leader election.
 pub(crate) const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
-/// A host whose quorum read takes longer may have been cut off.
+/// A quorum read slower than this suggests that the host is partitioned.
 const QUORUM_PROBE_TIMEOUT: Duration = Duration::from_millis(250);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 pub(crate) struct ClusterStore {
-    /// A client with the hosts' key.
+    /// A client authenticated with the hosts' shared secret.
     pub(crate) client: EtcdClient,
-    /// The same for many small writes.
+    /// A keep-alive client with a short timeout, for frequent small writes.
     pub(crate) writer: EtcdClient,
     pub(crate) view: watch::Receiver<Arc<View>>,
 }
 
 impl ClusterStore {
-    /// Also returns the task that keeps the view current.
+    /// Creates the store handle and the watch task that keeps its view current.
     pub(crate) fn new(client: EtcdClient) -> (Self, impl Future<Output = ()> + Send + use<>) {
         let (views, view) = watch::channel(Arc::default());
         let watch_task = view::watch_cluster(client.clone().keeping_connections(), views);
@@ -42,18 +42,18 @@ impl ClusterStore {
         (Self { client, writer, view }, watch_task)
     }
 
-    /// The view as it is now.
+    /// The current view of the cluster state.
     pub(crate) fn snapshot(&self) -> Arc<View> {
         Arc::clone(&self.view.borrow())
     }
 
-    /// Gives a host that has just started a moment to read the state.
+    /// Waits briefly for the initial state sync after startup.
     pub(crate) async fn until_synced(&self) {
         self.wait_for_view(SYNC_TIMEOUT, |view| view.is_synced.then_some(()))
             .await;
     }
 
-    /// An error until the state has been read from a majority: an empty view does not mean that the cluster has nothing.
+    /// Fails until the first quorum read has completed, so that an empty view is not mistaken for an empty cluster.
     pub(crate) fn require_synced(&self) -> Result<(), ClusterError> {
         if self.view.borrow().is_synced {
             return Ok(());
@@ -64,7 +64,7 @@ impl ClusterStore {
         ))
     }
 
-    /// Whether a quorum read returns at once.
+    /// Whether a quorum read succeeds promptly.
     pub(crate) async fn has_majority_now(&self) -> bool {
         let call = KeysCall::get(&keys::membership(), false, false, true);
         match tokio::time::timeout(QUORUM_PROBE_TIMEOUT, self.writer.send(&call)).await {
@@ -74,8 +74,8 @@ impl ClusterStore {
         }
     }
 
-    /// Fails on a host that is cut off, which cannot know what a name means on other hosts. Unless it `had_lease` ever
-    /// since the state of its view, that has to catch up first.
+    /// Fails on a partitioned host, which cannot resolve names across the cluster. Unless it has held its
+    /// lease throughout (`had_lease`), also waits for the view to catch up.
     pub(crate) async fn require_majority(
         &self,
         kind: &str,
@@ -88,7 +88,7 @@ impl ClusterStore {
             if had_lease && self.has_majority_now().await {
                 return;
             }
-            // A cut may end now, and the view has to catch up then.
+            // The partition may heal now, in which case the view must catch up.
             self.catch_up_fully().await;
         };
         tokio::time::timeout(QUORUM_TIMEOUT, read).await.map_err(|_| {
@@ -99,7 +99,8 @@ impl ClusterStore {
         })
     }
 
-    /// Whether a host belongs to the cluster. The view may not have a host that has just joined, so only a majority denies it.
+    /// Whether a host belongs to the cluster. A miss is confirmed by a quorum read, since the view may lack a
+    /// host that just joined.
     pub(crate) async fn has_host(&self, id: &str) -> Result<bool, ClusterError> {
         if self.snapshot().hosts.contains_key(id) {
             return Ok(true);
@@ -115,7 +116,7 @@ impl ClusterStore {
         }
     }
 
-    /// The same by the state of one member, however old that is.
+    /// Whether a host belongs to the cluster according to a possibly stale local read.
     pub(crate) async fn has_host_stale(&self, id: &str) -> bool {
         self.writer
             .send(&KeysCall::get(&keys::of("hosts", id), false, false, false))
@@ -123,7 +124,7 @@ impl ClusterStore {
             .is_ok()
     }
 
-    /// Returns when a host that was let in no longer belongs to the cluster.
+    /// Waits until a host has been removed from the cluster.
     pub(crate) async fn wait_for_removal(&self, id: &str) {
         let mut view = self.view.clone();
         while view
@@ -132,12 +133,13 @@ impl ClusterStore {
             .is_ok()
             && self.has_host(id).await.unwrap_or(false)
         {
-            // It has only just joined.
+            // The host has just joined and is not in the view yet.
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
-    /// Returns when the view has what a majority knows of a container now. That of a host that is cut off stands still.
+    /// Waits until the view has caught up with a quorum read of a container. A partitioned host's view does
+    /// not advance.
     pub(crate) async fn catch_up(&self, id: &str) {
         let call = KeysCall::get(&keys::of("containers", id), false, false, true);
         loop {
@@ -182,7 +184,7 @@ impl ClusterStore {
         }
     }
 
-    /// Waits until something is found in the view; none after `limit`, or when the host has left.
+    /// Waits until `find` returns a value for the view. Returns `None` after `limit` or if the host leaves.
     pub(crate) async fn wait_for_view<T>(
         &self,
         limit: Duration,

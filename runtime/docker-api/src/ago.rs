@@ -1,9 +1,9 @@
-//! How long ago something was, in Docker's words.
+//! Human-readable durations in Docker's format.
 
-/// A span in words: `5 minutes`, `About an hour`.
+/// Formats a duration like `5 minutes` or `About an hour`.
 pub(crate) fn human_duration(seconds: i64) -> String {
     let minutes = seconds / 60;
-    // Hours round to the nearest as Docker's do.
+    // Round to the nearest hour, as Docker does.
     let hours = (seconds + 1800) / 3600;
     match () {
         () if seconds < 1 => "Less than a second".to_owned(),

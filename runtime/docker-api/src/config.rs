@@ -1,4 +1,4 @@
-//! What the API must be told before it is served.
+//! Configuration of the Docker API server.
 
 use std::fmt::Debug;
 use std::net::SocketAddr;
@@ -10,32 +10,33 @@ use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// Where the API is served, and what it says of itself.
+/// The API server's listeners and version information.
 #[derive(Debug, Clone)]
 pub struct ApiConfig {
     /// The path of the socket.
     pub socket: PathBuf,
-    /// The group that may use the socket besides root; without one it is `docker`, if that group is there.
+    /// Group that may use the socket besides root. Defaults to `docker` if that group exists.
     pub socket_group: Option<String>,
-    /// TCP ports; none as a rule.
+    /// TCP listeners, off by default.
     pub tcp: Option<TcpConfig>,
-    /// The user of the process that speaks TLS and HTTP with clients; without one this process does so itself, as root. It ends
-    /// with the thread that [`crate::Daemon::start`] is called on, which therefore has to live as long as the daemon.
+    /// User of the unprivileged front process that terminates TLS and HTTP. If `None`, this process does that
+    /// as root. The front process exits with the thread that calls [`crate::Daemon::start`], so that thread
+    /// must outlive the daemon.
     pub front: Option<FrontUser>,
-    /// The version to announce.
+    /// Version reported to clients.
     pub version: String,
-    /// The commit to announce, or an empty string.
+    /// Git commit reported to clients, or an empty string.
     pub git_commit: String,
-    /// Answers what is about other hosts; without it there are none.
+    /// Handler for cluster routes. `None` disables them.
     pub hosts: Option<Arc<dyn ClusterBackend>>,
 }
 
-/// An answer about other hosts; `None` for a request that is nobody's.
+/// Future response of a cluster route; `None` if no route matches.
 pub type ClusterResponse<'a> = Pin<Box<dyn Future<Output = Option<(StatusCode, Value)>> + Send + 'a>>;
 
-/// Whoever knows the hosts that this one belongs to.
+/// The Docker API's interface to the cluster.
 pub trait ClusterBackend: Debug + Send + Sync {
-    /// Answers a request whose path begins with `swarm`, `nodes` or `berth`.
+    /// Handles a request whose path starts with `swarm`, `nodes` or `berth`.
     fn handle<'a>(
         &'a self,
         method: &'a str,
@@ -44,14 +45,14 @@ pub trait ClusterBackend: Debug + Send + Sync {
         body: &'a [u8],
     ) -> ClusterResponse<'a>;
 
-    /// The images of all hosts.
+    /// An image source that covers all hosts.
     fn image_source(&self) -> Arc<dyn berth_engine::ImageSource>;
 
-    /// The id of this host among them; `None` while it belongs to none.
+    /// This host's ID; `None` outside a cluster.
     fn host_id(&self) -> Option<String>;
 }
 
-/// TCP ports of the API. There is none without TLS: who reaches the API is root on this host.
+/// TCP listeners of the API. TLS is mandatory, because API access is equivalent to root on the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TcpConfig {
     /// Where to listen.
@@ -60,32 +61,31 @@ pub struct TcpConfig {
     pub tls: TlsFiles,
 }
 
-/// The files of mutual TLS, all in PEM.
+/// PEM files for mutual TLS.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TlsFiles {
-    /// The authorities that sign clients' certificates.
+    /// CA certificates for verifying clients.
     pub ca: PathBuf,
-    /// The certificate that is shown to clients.
+    /// The server certificate.
     pub cert: PathBuf,
-    /// Its private key.
+    /// The server's private key.
     pub key: PathBuf,
-    /// Clients' certificates that were revoked: lists in PEM, or one in DER. An authority without a list there is not
-    /// believed.
+    /// Client certificate revocation lists: several in PEM or one in DER. If set, a CA without a CRL is not trusted.
     pub crl: Option<PathBuf>,
 }
 
 impl TlsFiles {
-    /// How many there are.
+    /// Number of configured files.
     pub(crate) fn count(&self) -> usize {
         3 + usize::from(self.crl.is_some())
     }
 }
 
-/// The user that a front becomes.
+/// The user and group that the front process runs as.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FrontUser {
-    /// The user's number; never 0.
+    /// UID; never 0.
     pub user: u32,
-    /// The group's number; never 0.
+    /// GID; never 0.
     pub group: u32,
 }

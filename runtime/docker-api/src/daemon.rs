@@ -1,4 +1,4 @@
-//! An engine with its API: started and ended in the right order.
+//! Starts and stops the engine and its API server in the right order.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,39 +17,39 @@ use crate::http::Api;
 use crate::socket::SocketFile;
 use crate::{front, socket};
 
-/// A running engine that answers Docker's clients. Dropping it without [`Daemon::shutdown`] leaves containers running, as a
-/// crash does.
+/// A running engine that serves the Docker API. Dropping it without [`Daemon::shutdown`] leaves containers
+/// running, as a crash does.
 #[derive(Debug)]
 pub struct Daemon {
     engine: Engine,
     api: Arc<Api>,
     stop: watch::Sender<bool>,
     server: JoinHandle<()>,
-    /// Says that the front has ended by itself.
+    /// Becomes true if the front process exits unexpectedly.
     front_lost: watch::Receiver<bool>,
     socket: JoinHandle<SocketFile>,
     tcp_addrs: Vec<SocketAddr>,
 }
 
 impl Daemon {
-    /// Takes socket and ports, starts the engine, and answers.
+    /// Binds the socket and ports, starts the engine and serves the API.
     ///
     /// # Errors
-    /// Whatever is missing, in use or unreadable, by name; nothing is left running then.
+    /// Names the resource that is missing, in use or unreadable. Nothing is left running on error.
     pub fn start(config: ApiConfig, engine: EngineConfig) -> BoxFuture<'static, Result<Self, DaemonError>> {
-        // An `async fn` is compiled in each crate that awaits it, and this one reaches the whole API.
+        // Boxed because an `async fn` is compiled in every crate that awaits it, and this one pulls in the whole API.
         Box::pin(Self::open(config, engine))
     }
 
     async fn open(config: ApiConfig, engine: EngineConfig) -> Result<Self, DaemonError> {
         engine.check()?;
-        // Certificates that cannot be used are told before anything is bound.
+        // Report unusable certificates before binding anything.
         let tcp = socket::bind_tcp(config.tcp.as_ref()).await?;
         let tcp_addrs = tcp.as_ref().map(socket::TcpPorts::addrs).unwrap_or_default();
         let listener = socket::bind(&config.socket, config.socket_group.as_deref()).await?;
         let file = SocketFile::new(config.socket.clone(), config.socket_group.clone());
         let listeners = Listeners::open(&config, &engine, listener, tcp)?;
-        // When it does not start nobody will answer there.
+        // Remove the socket file if the engine fails to start.
         let engine = Engine::start(engine).await.inspect_err(|_| file.remove())?;
         let api = Arc::new(Api::new(engine.handle().clone(), &config));
         let (stop, stopped) = watch::channel(false);
@@ -70,7 +70,10 @@ impl Daemon {
             Err(error) => {
                 file.remove();
                 if let Err(shutdown_error) = engine.shutdown(ShutdownMode::KeepContainers).await {
-                    tracing::warn!(error = chain(&shutdown_error), "the engine did not end cleanly");
+                    tracing::warn!(
+                        error = chain(&shutdown_error),
+                        "the engine did not shut down cleanly"
+                    );
                 }
                 Err(error)
             }
@@ -83,14 +86,14 @@ impl Daemon {
         &self.engine
     }
 
-    /// The TCP ports as they were bound.
+    /// The bound TCP addresses.
     #[must_use]
     pub fn tcp_addrs(&self) -> &[SocketAddr] {
         &self.tcp_addrs
     }
 
-    /// Waits until the process that clients talk to has ended by itself: nobody can reach this engine any more, and it
-    /// should be shut down. Never without such a process.
+    /// Waits until the front process exits unexpectedly, after which the engine is unreachable and should be
+    /// shut down. Never returns if there is no front process.
     pub async fn front_exited(&self) {
         let mut lost = self.front_lost.clone();
         if lost.wait_for(|lost| *lost).await.is_err() {
@@ -98,13 +101,13 @@ impl Daemon {
         }
     }
 
-    /// Ends API and engine. Without a running container everything is torn down in either mode.
+    /// Stops the API and the engine. If no container is running, everything is torn down in either mode.
     ///
     /// # Errors
-    /// What of the host could not be removed.
+    /// Fails if host resources cannot be cleaned up.
     pub async fn shutdown(self, mode: ShutdownMode) -> Result<(), DaemonError> {
         self.stop.send_replace(true);
-        // Clients that wait for a container hear of its end before the engine is gone.
+        // Let clients waiting on a container see its exit before the engine stops.
         let closed = self.engine.close(mode).await;
         self.api.close_attached_clients(socket::DRAIN_TIMEOUT).await;
         drop(self.server.await);
@@ -115,7 +118,7 @@ impl Daemon {
     }
 }
 
-/// Who serves socket and ports: this process, or a front.
+/// The API listeners, served by this process or by the front process.
 enum Listeners {
     InProcess(UnixListener, Option<socket::TcpPorts>),
     Front(front::FrontProcess),
@@ -150,7 +153,7 @@ impl Listeners {
                 let (ready, is_ready) = oneshot::channel();
                 let server = tokio::spawn(process.supervise(api, new_listeners, stop, ready, lost_tx));
                 if let Err(error) = front::wait_ready(is_ready).await {
-                    // What it said is in the log by then.
+                    // Wait for the front process to exit, so that its stderr reaches the log.
                     drop(timeout(front::EXIT_TIMEOUT, server).await);
                     return Err(error);
                 }

@@ -1,4 +1,4 @@
-//! Containers as the documents of the API show them.
+//! Converts containers to Docker API response objects.
 
 mod execs;
 mod mounts;
@@ -24,7 +24,8 @@ pub(crate) use mounts::mount_points;
 /// The name of the storage driver.
 pub(crate) const DRIVER: &str = "overlay2";
 
-/// Where its files are. The whole of them is seen through its first process only: it is mounted nowhere on the host.
+/// A container's `GraphDriver.Data` paths. The merged root is not mounted on the host, so it is given as
+/// `/proc/PID/root`.
 fn graph_driver_data(container: &Container, paths: &Paths) -> BTreeMap<String, String> {
     let mut driver_data = BTreeMap::from([
         ("UpperDir".to_owned(), paths.upper.clone()),
@@ -37,7 +38,7 @@ fn graph_driver_data(container: &Container, paths: &Paths) -> BTreeMap<String, S
     driver_data
 }
 
-/// The inspect document.
+/// Builds the container inspect response.
 pub(crate) fn inspect(container: &Container, paths: Paths) -> ContainerInspect {
     let command = command(container);
     let driver_data = graph_driver_data(container, &paths);
@@ -83,7 +84,7 @@ fn label(container: &Container, which: fn(&SelinuxLabels) -> &String) -> String 
         .unwrap_or_default()
 }
 
-/// A row of the list; `image` is the name to show, which is the id once the tag points elsewhere.
+/// Builds a container list entry. `image` is the name to display, or the ID if the tag has moved.
 pub(crate) fn summary(container: &Container, image: String, now: i64) -> ContainerSummary {
     ContainerSummary {
         id: container.id.clone(),
@@ -205,7 +206,7 @@ fn port_map(container: &Container) -> PortMap {
     container.ports().into_iter().map(entry).collect()
 }
 
-/// The networks of a container by name, or the mode it was given.
+/// A container's endpoints by network name, or a single entry for its network mode.
 fn networks(container: &Container) -> BTreeMap<String, EndpointSettings> {
     let mode = container.host_config.network_mode.as_str();
     if container.spec.network == Network::Joined {
@@ -257,7 +258,7 @@ fn networks(container: &Container) -> BTreeMap<String, EndpointSettings> {
     container.attachments.iter().map(to_entry).collect()
 }
 
-/// Where it is while it runs.
+/// Fills in a running container's addresses on one network.
 fn fill_addresses(container: &Container, attachment: &Attachment, settings: &mut EndpointSettings) {
     let running = container
         .run
@@ -284,7 +285,7 @@ fn fill_addresses(container: &Container, attachment: &Attachment, settings: &mut
     }
 }
 
-/// The names that containers have for others by their links, by the id of the other one.
+/// Link names (`/PARENT/ALIAS`), keyed by the ID of the linked container.
 pub(crate) fn link_names(all: &[Arc<Container>]) -> BTreeMap<&str, Vec<String>> {
     let mut names: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for container in all {

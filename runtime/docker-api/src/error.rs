@@ -1,4 +1,4 @@
-//! Why the API is not served, and why it refuses a request.
+//! Daemon lifecycle errors and API request errors.
 
 use std::io;
 use std::net::SocketAddr;
@@ -11,26 +11,26 @@ use crate::filters::FilterError;
 use crate::tls::TlsError;
 use crate::version::{API_VERSION, MIN_API_VERSION};
 
-/// Why an engine and its API do not start or stop.
+/// An error while starting or stopping the daemon.
 #[derive(Debug, thiserror::Error)]
 pub enum DaemonError {
-    /// It is the engine.
+    /// An engine error.
     #[error(transparent)]
     Engine(#[from] EngineError),
-    /// The path of the socket cannot be had.
+    /// A filesystem operation on the socket path failed.
     #[error("{path}: {action} failed", path = path.display())]
     Path {
-        /// Which.
+        /// The affected path.
         path: PathBuf,
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
-        /// Why it failed.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// Another daemon answers on the socket.
+    /// Another daemon is listening on the socket.
     #[error("socket {path} is in use by a running daemon: {SECOND_ENGINE_HINT}", path = .0.display())]
     SocketInUse(PathBuf),
-    /// Something that is not a socket is at the socket's path.
+    /// The socket path exists but is not a socket.
     #[error("socket {path}: a file that is not a socket is in the way", path = .0.display())]
     SocketPath(PathBuf),
     /// The group of the socket does not exist.
@@ -39,23 +39,23 @@ pub enum DaemonError {
     /// The certificates of the TCP ports cannot be used.
     #[error(transparent)]
     Tls(#[from] TlsError),
-    /// A TCP port cannot be had.
+    /// A TCP port cannot be bound.
     #[error("cannot listen on tcp://{address}")]
     Listen {
-        /// Where.
+        /// The listen address.
         address: SocketAddr,
-        /// Why not.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The process that clients talk to cannot be started.
+    /// The front process cannot be started.
     #[error("front process")]
     Front(#[source] io::Error),
 }
 
-/// Why a request is refused. The HTTP status is chosen in `http/error.rs`.
+/// An API request error. `http/error.rs` maps it to an HTTP status.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
-    /// The engine refuses it.
+    /// The engine rejected the request.
     #[error(transparent)]
     Engine(#[from] berth_engine::Failure),
     #[error("Invalid signal: {0}")]
@@ -66,7 +66,7 @@ pub(crate) enum Failure {
     Time(String),
     #[error(transparent)]
     Credentials(#[from] CredentialsError),
-    #[error("attach/ws needs the request of a web socket, and of no page of another host")]
+    #[error("attach/ws requires a WebSocket request that is not cross-origin")]
     WebSocket,
     #[error("Bad parameters: you must choose at least one stream")]
     NoStream,
@@ -100,7 +100,7 @@ pub(crate) enum Failure {
     SearchScheme(String),
     #[error("page not found")]
     NoSuchPage,
-    /// Only members of a Swarm answer that; in dockerd's words.
+    /// The route requires Swarm mode. Holds dockerd's message.
     #[error("{0}")]
     NotInSwarm(&'static str),
     #[error("{0}")]

@@ -1,4 +1,4 @@
-//! The `filters` parameter: JSON in either of its two shapes, and how values match.
+//! Parses and evaluates the `filters` query parameter, in either of its two JSON forms.
 
 mod pattern;
 
@@ -6,56 +6,56 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use pattern::Pattern;
 
-/// Filters by key. Values of one key are alternatives, except labels, which must all be there.
+/// Filters by key. Values of one key are ORed, except labels, which are ANDed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Filters {
     by_key: BTreeMap<String, BTreeSet<String>>,
 }
 
-/// Why filters are refused.
+/// An invalid `filters` parameter.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FilterError {
-    /// Not JSON of either shape.
+    /// The JSON has neither of the two accepted forms.
     #[error("invalid filters: not an object of lists or of objects")]
     Shape,
-    /// A key that this list does not know.
+    /// A filter key that this endpoint does not support.
     #[error("Invalid filter '{0}'")]
     Key(String),
-    /// A state of health that there is not.
+    /// An unknown health status.
     #[error("Unrecognised filter value for health: {0}")]
     Health(String),
-    /// Neither yes nor no.
+    /// An invalid boolean.
     #[error("Invalid filter '{0}=[{1}]'")]
     Flag(String, String),
-    /// No exit code.
+    /// An invalid exit code.
     #[error("strconv.Atoi: parsing {0:?}: invalid syntax")]
     Code(String),
-    /// No number of stars.
+    /// An invalid star count.
     #[error("Invalid filter 'stars={0}'")]
     Stars(String),
-    /// Neither a port nor a range of ports.
+    /// An invalid port or port range.
     #[error("error while looking up for {key} {value}: {reason}")]
     Port {
         /// `publish` or `expose`.
         key: &'static str,
-        /// As asked for.
+        /// The filter value as given.
         value: String,
-        /// What is wrong with it.
+        /// Why the value is invalid.
         reason: String,
     },
-    /// A kind of network that there is not.
+    /// An unknown network type.
     #[error("invalid filter: 'type'='{0}'")]
     NetworkType(String),
-    /// Neither yes nor no, of a network.
+    /// An invalid boolean for the `dangling` network filter.
     #[error("invalid value for filter 'dangling', must be \"true\" (or \"1\"), or \"false\" (or \"0\")")]
     Dangling,
-    /// A value that the key does not take.
+    /// An invalid value for this filter key.
     #[error("Invalid filter '{0}={1}'")]
     Value(String, String),
 }
 
 impl Filters {
-    /// Reads the parameter; `allowed` are the keys that the list at hand knows.
+    /// Parses the parameter, accepting only the `allowed` keys.
     pub(crate) fn parse(text: &str, allowed: &[&str]) -> Result<Self, FilterError> {
         if text.is_empty() {
             return Ok(Self::default());
@@ -80,7 +80,7 @@ impl Filters {
         self.by_key.get(key).filter(|values| !values.is_empty())
     }
 
-    /// Refuses values of a key that are neither yes nor no.
+    /// Rejects non-boolean values for a key.
     pub(crate) fn check_flag(&self, key: &str) -> Result<(), FilterError> {
         let mut values = self.values(key).into_iter().flatten();
         match values.find(|value| !["true", "1", "false", "0"].contains(&value.as_str())) {
@@ -133,8 +133,7 @@ fn values(value: &serde_json::Value) -> Result<BTreeSet<String>, FilterError> {
     }
 }
 
-/// Matches a name as clients write patterns: a regular expression that may match any part of the name, tried with a
-/// slash in front too. What is none matches nothing.
+/// Matches a name, with or without a leading slash, against an unanchored regex. An invalid regex matches nothing.
 pub(crate) fn name_matches(pattern: &str, name: &str) -> bool {
     Pattern::parse(pattern)
         .is_some_and(|pattern| pattern.matches(name) || pattern.matches(&format!("/{name}")))
@@ -146,7 +145,7 @@ pub(crate) fn glob_matches(pattern: &str, text: &str) -> bool {
 }
 
 fn glob(pattern: &[u8], text: &[u8]) -> bool {
-    // The position to come back to after the last star, so that matching stays quadratic at worst.
+    // Backtrack only to the last star, which keeps the worst case quadratic.
     let (mut at, mut read, mut star) = (0, 0, None);
     while read < text.len() {
         match pattern.get(at) {

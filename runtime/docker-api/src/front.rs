@@ -1,8 +1,9 @@
-//! The front: a process without any privilege that holds the listeners of the API. It speaks TLS and HTTP with clients and hands
-//! typed requests to the engine, which then reads nothing that a client sent but bodies of a known length.
+//! The front process: an unprivileged process that owns the API listeners. It terminates TLS and HTTP and
+//! passes structured requests to the engine, so the only raw client data that the engine reads is
+//! length-delimited bodies.
 //!
-//! Both halves share a control socket: the engine gives the listening sockets, the front gives one end of a new stream for
-//! each request. Either half ends when the other does.
+//! The two processes share a control socket. The engine passes the listening sockets over it, and the front
+//! process passes one end of a new socket pair per request. Each exits when the other does.
 
 mod certificates;
 mod control;
@@ -21,8 +22,8 @@ use forward::Forwarder;
 pub use process::run;
 pub(crate) use start::{EXIT_TIMEOUT, FrontProcess, start, wait_ready};
 
-/// What makes an executable a front: as `EXECUTABLE __front` it must call [`run`].
+/// Argument that selects front process mode: when run as `EXECUTABLE __front`, the program must call [`run`].
 pub const FRONT_MODE: &str = "__front";
 
-/// Both halves come from one executable, but an upgrade may have replaced it in between.
+/// Protocol version. Both processes use the same executable, but an upgrade may replace it between their starts.
 const VERSION: u32 = 2;

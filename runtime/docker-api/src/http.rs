@@ -1,4 +1,4 @@
-//! The whole URL surface of the Docker Engine API on one screen; the files below parse, call and render.
+//! The routing table of the Docker Engine API. Submodules parse requests, call the engine and render responses.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -68,20 +68,20 @@ mod volumes;
 mod wait;
 pub(crate) mod websocket;
 
-/// What the handlers work with.
+/// State shared by all handlers.
 #[derive(Debug)]
 pub(crate) struct Api {
     pub(crate) engine: EngineHandle,
     buildkit: BuildKit,
     identity: DaemonInfo,
-    /// Places for attached clients, whose connections are no longer counted by the listener.
+    /// Limits attached clients, whose upgraded connections the listener no longer counts.
     attach_permits: Arc<Semaphore>,
-    /// Places for archives that come in or go out.
+    /// Limits concurrent archive uploads and downloads.
     transfers: TransferSlots,
-    /// Of the TCP ports.
+    /// Expiry of the TCP listeners' TLS certificate.
     certificate: Option<CertificateExpiry>,
     hosts: Option<Arc<dyn ClusterBackend>>,
-    /// The engine stops: attached clients are to be let go.
+    /// Set at shutdown, to disconnect attached clients.
     stop: watch::Sender<bool>,
 }
 
@@ -112,7 +112,8 @@ impl Api {
         }
     }
 
-    /// Ends what connections have become. Those whose process has ended get all that it said; others are told that there is more.
+    /// Closes upgraded connections at shutdown. Clients of exited processes get all remaining output; the
+    /// others are notified that the output is incomplete.
     pub(crate) async fn close_attached_clients(&self, drain_timeout: Duration) {
         self.stop.send_replace(true);
         let all = self.attach_permits.acquire_many(MAX_ATTACHED);
@@ -122,10 +123,10 @@ impl Api {
     }
 }
 
-/// Attached clients at once; further ones are refused.
+/// Maximum concurrently attached clients. Further ones are rejected.
 const MAX_ATTACHED: u32 = 1024;
 
-/// What the daemon says about itself.
+/// Daemon details reported by `/version` and `/info`.
 #[derive(Debug, Clone)]
 struct DaemonInfo {
     version: String,
@@ -136,7 +137,7 @@ struct DaemonInfo {
 
 type ApiResult = Result<Response<Body>, Failure>;
 
-/// Answers one request.
+/// Handles one request and adds the standard response headers.
 pub(crate) async fn serve(api: Arc<Api>, request: Request<Body>) -> Result<Response<Body>, Infallible> {
     let version = api.identity.version.clone();
     let head = request.method() == Method::HEAD;
@@ -218,7 +219,7 @@ async fn route(api: Arc<Api>, request: Request<Body>) -> ApiResult {
         ("DELETE", ["containers", parent, alias]) => networks::unlink(&api, parent, alias, &params).await,
 
         (method, ["networks", rest @ ..]) => networks::route(&api, method, rest, &params, request).await,
-        // There are none, and clients ask.
+        // Plugins are unsupported, but clients list them.
         ("GET", ["plugins"]) => json(StatusCode::OK, &[(); 0]),
         ("GET", ["volumes"]) => volumes::list(&api, &params).await,
         ("POST", ["volumes", "create"]) => volumes::create(&api, request).await,
@@ -230,16 +231,16 @@ async fn route(api: Arc<Api>, request: Request<Body>) -> ApiResult {
     }
 }
 
-/// What ends the connection of a request.
+/// The handle for closing a request's connection.
 fn hangup(request: &Request<Body>) -> Hangup {
     request.extensions().get().cloned().unwrap_or_default()
 }
 
-/// What a node without a Swarm says, word for word as dockerd: clients look for it.
+/// dockerd's exact error for a node outside a swarm. Clients match on it.
 const NO_MANAGER: &str = "This node is not a swarm manager. Use \"docker swarm init\" or \"docker swarm join\" to connect this \
                           node to swarm and try again.";
 
-/// Requests of the API that this daemon knows of and does not serve, apart from those that nobody knows.
+/// The error for an unrouted request: unsupported for known Docker routes, otherwise 404.
 fn unsupported(method: &str, segments: &[&str]) -> Failure {
     Failure::Unsupported(match (method, segments) {
         ("POST", ["swarm", "init" | "join"]) => "a Swarm",
@@ -259,7 +260,7 @@ fn unsupported(method: &str, segments: &[&str]) -> Failure {
     })
 }
 
-/// Takes `/v1.NN` off a path. Without it the newest version is meant.
+/// Strips the `/v1.NN` prefix from a path. Without one, the newest API version applies.
 fn split_version(path: &str) -> Result<(u32, &str), Failure> {
     let Some((minor, rest)) = path.strip_prefix("/v1.").and_then(|rest| rest.split_once('/')) else {
         return Ok((API_MINOR, path));
@@ -275,7 +276,7 @@ fn split_version(path: &str) -> Result<(u32, &str), Failure> {
     }
 }
 
-/// A JSON answer.
+/// Builds a JSON response.
 fn json(status: StatusCode, document: &impl Serialize) -> ApiResult {
     let mut response = Response::new(Body::from(serde_json::to_vec(document)?));
     *response.status_mut() = status;
@@ -285,7 +286,7 @@ fn json(status: StatusCode, document: &impl Serialize) -> ApiResult {
     Ok(response)
 }
 
-/// An answer without a body.
+/// Builds a response without a body.
 fn empty(status: StatusCode) -> Response<Body> {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = status;

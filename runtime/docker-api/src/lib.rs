@@ -1,4 +1,5 @@
-//! The Docker Engine API: reads requests, asks the engine, writes answers. What an engine can do is decided behind its handle.
+//! The Docker Engine API: parses requests, calls the engine and writes responses. All container logic is
+//! behind the engine's handle.
 #![forbid(unsafe_code)]
 
 mod ago;

@@ -1,4 +1,4 @@
-//! The listeners of the API: the unix socket and TCP ports with TLS. Takes them and serves their connections.
+//! Binds and serves the API's listeners: the unix socket and the TCP ports with TLS.
 
 use std::future::poll_fn;
 use std::io;
@@ -42,36 +42,34 @@ mod file;
 mod repaired;
 mod upgrade_barrier;
 
-/// Connections at once on the socket, and as many on all TCP ports together: whoever fills these does not shut out the
-/// socket. Further ones wait in the listener's queue.
+/// Connection limit of the unix socket. The TCP ports share a separate limit of the same size, so they cannot
+/// starve the socket. Further connections wait in the listen backlog.
 pub(crate) const MAX_CONNECTIONS: usize = 1024;
 
-/// How long a TCP connection may be silent before the kernel asks whether the other side is still there. A client that
-/// vanished would hold its place for ever otherwise.
+/// Idle time before TCP keepalive probes start. Without them a vanished client would hold its connection slot forever.
 const KEEPALIVE: Duration = Duration::from_secs(60);
 
-/// The group that may use the socket where none was named, if the system has it; docker's own default.
+/// Default group of the socket, if it exists; the same as Docker's.
 const DEFAULT_GROUP: &str = "docker";
 
-/// How long a client may take to send a request's head.
+/// Timeout for reading the request headers.
 const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long open requests may go on when the engine stops.
+/// Grace period for in-flight requests at shutdown.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A pause after a failed accept (too many open files), so that it is not tried in a busy loop.
+/// Delay after a failed accept (too many open files), to avoid a busy loop.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// How long the front of an engine that was killed may still hold the listeners: it is killed too, or ends when it notices.
+/// How long to retry binding: the front process of a killed engine holds the listeners until it is killed too or exits.
 const BIND_RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How often is looked whether it has ended.
 const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Takes the path: a socket that nobody answers on is replaced, a living one is not. Besides root the group may use it.
+/// Binds the unix socket, replacing a stale one but not a live one. Root and `group` may connect.
 ///
 /// # Errors
-/// When somebody answers there, or the path cannot be used.
+/// If another process is listening there, or the path is unusable.
 pub async fn bind(path: &Path, group: Option<&str>) -> Result<UnixListener, DaemonError> {
     let started = Instant::now();
     loop {
@@ -97,7 +95,7 @@ fn try_bind(path: &Path, group: Option<&str>) -> Result<UnixListener, DaemonErro
         None => find_group(DEFAULT_GROUP).ok(),
     };
     if let Some(directory) = path.parent() {
-        std::fs::create_dir_all(directory).map_err(failed("making the directory of the socket"))?;
+        std::fs::create_dir_all(directory).map_err(failed("creating the socket directory"))?;
     }
     match std::fs::symlink_metadata(path) {
         Ok(metadata) if !metadata.file_type().is_socket() => {
@@ -108,16 +106,16 @@ fn try_bind(path: &Path, group: Option<&str>) -> Result<UnixListener, DaemonErro
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
                 std::fs::remove_file(path).map_err(failed("removing the stale socket"))?;
             }
-            Err(error) => return Err(failed("asking who answers on the socket")(error)),
+            Err(error) => return Err(failed("checking whether the socket is in use")(error)),
         },
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(error) => return Err(failed("looking at the socket")(error)),
+        Err(error) => return Err(failed("inspecting the socket")(error)),
     }
-    // Bound in a private name first, so that nobody can connect before the mode is right.
+    // Bind to a temporary name first, so that no client can connect before the mode is set.
     let hidden = path.with_extension("binding");
     drop(std::fs::remove_file(&hidden));
     let listener = UnixListener::bind(&hidden).map_err(failed("binding the socket"))?;
-    std::os::unix::fs::chown(&hidden, None, gid).map_err(failed("giving the socket to its group"))?;
+    std::os::unix::fs::chown(&hidden, None, gid).map_err(failed("setting the socket's group"))?;
     let mode = std::fs::Permissions::from_mode(0o660);
     std::fs::set_permissions(&hidden, mode).map_err(failed("setting the mode of the socket"))?;
     std::fs::rename(&hidden, path).map_err(failed("publishing the socket"))?;
@@ -133,7 +131,7 @@ fn find_group(name: &str) -> Result<u32, DaemonError> {
     Ok(group.gid.as_raw())
 }
 
-/// TCP ports that were bound, and their certificates.
+/// Bound TCP listeners and their TLS configuration.
 #[derive(Debug)]
 pub(crate) struct TcpPorts {
     listeners: Vec<TcpListener>,
@@ -141,27 +139,27 @@ pub(crate) struct TcpPorts {
 }
 
 impl TcpPorts {
-    /// Ports that were bound by somebody else.
+    /// Wraps listeners bound by another process.
     pub(crate) fn from_std(ports: Vec<std::net::TcpListener>, tls: Tls) -> io::Result<Self> {
         let listeners = ports.into_iter().map(TcpListener::from_std);
         let listeners = listeners.collect::<io::Result<_>>()?;
         Ok(Self { listeners, tls })
     }
 
-    /// The ports alone, for another process.
+    /// The listeners' file descriptors, for passing to another process.
     pub(crate) fn into_descriptors(self) -> io::Result<Vec<OwnedFd>> {
         let ports = self.listeners.into_iter().map(TcpListener::into_std);
         ports.map(|port| port.map(OwnedFd::from)).collect()
     }
 
-    /// Where they are; a port 0 has become a real one.
+    /// The bound addresses, with port 0 resolved to the actual port.
     pub(crate) fn addrs(&self) -> Vec<SocketAddr> {
         let addresses = self.listeners.iter().map(TcpListener::local_addr);
         addresses.filter_map(Result::ok).collect()
     }
 }
 
-/// Reads the certificates and takes the ports.
+/// Loads the certificates and binds the ports.
 pub(crate) async fn bind_tcp(config: Option<&TcpConfig>) -> Result<Option<TcpPorts>, DaemonError> {
     let Some(config) = config else {
         return Ok(None);
@@ -192,12 +190,12 @@ async fn bind_port(address: SocketAddr) -> io::Result<TcpListener> {
     }
 }
 
-/// Who answers the requests of a connection.
+/// An HTTP request handler.
 pub(crate) trait RequestHandler: Clone + Send + Sync + 'static {
-    /// Answers one; `hangup` ends its connection.
+    /// Handles a request; `hangup` lets the handler close the connection.
     ///
     /// # Errors
-    /// When there is no answer: the connection must be closed then.
+    /// If no response can be produced; the caller must then close the connection.
     fn handle(
         &self,
         request: Request<DrainOnDrop>,
@@ -213,7 +211,8 @@ impl RequestHandler for Arc<Api> {
     }
 }
 
-/// Lets pages of other hosts change nothing: a browser that has a certificate for logs shows it for them, too.
+/// CSRF protection: rejects mutating cross-origin requests. A browser with a client certificate for viewing
+/// logs sends it with those too.
 #[derive(Debug, Clone)]
 struct SameOriginGuard<A>(A);
 
@@ -222,7 +221,7 @@ impl<A: RequestHandler> RequestHandler for SameOriginGuard<A> {
         if request.method().is_safe() || is_same_origin(request.headers()) {
             return self.0.handle(request, hangup).await;
         }
-        let body = serde_json::json!({ "message": "pages of other hosts may not change anything here" });
+        let body = serde_json::json!({ "message": "cross-origin requests may not change anything" });
         let mut response = Response::new(Body::from(body.to_string()));
         *response.status_mut() = StatusCode::FORBIDDEN;
         let content_type = HeaderValue::from_static("application/json");
@@ -231,18 +230,18 @@ impl<A: RequestHandler> RequestHandler for SameOriginGuard<A> {
     }
 }
 
-/// What every listener needs.
+/// State shared by the listeners.
 #[derive(Debug, Clone)]
 struct ServerContext<A> {
     service: A,
     permits: Arc<Semaphore>,
     stop: watch::Receiver<bool>,
-    /// Closed when the last connection has dropped its end.
+    /// The channel closes when the last connection drops its sender.
     _alive: mpsc::Sender<()>,
 }
 
-/// Serves connections until told to stop, then lets open requests end for a moment. The unix socket is served on the listener that
-/// came last.
+/// Serves connections until stopped, then briefly drains in-flight requests. Switches to each new unix
+/// listener received on the channel.
 pub(crate) async fn serve<A: RequestHandler>(
     unix: (UnixListener, mpsc::Receiver<UnixListener>),
     tcp: Option<TcpPorts>,
@@ -308,7 +307,7 @@ async fn serve_tcp<A: RequestHandler>(listener: TcpListener, tls: Tls, server_co
     while let Some(((stream, client), permit)) =
         accept_next(&server_context, |context| listener.poll_accept(context)).await
     {
-        // A client keeps a place only once it has shown its certificate.
+        // A client holds a connection permit only after it has presented its certificate.
         drop(permit);
         let probation = unidentified.admit(client.ip());
         let (tls, server_context) = (tls.clone(), server_context.clone());
@@ -323,12 +322,12 @@ async fn serve_tcp<A: RequestHandler>(listener: TcpListener, tls: Tls, server_co
                     let _permit = server_context.permits.acquire().await;
                     serve_connection(stream, disconnect, &server_context).await;
                 }
-                // Who only looks whether the port is open is no news.
+                // Port probes do not deserve a warning.
                 Err(refused @ HandshakeError::NoTls(TlsAcceptError::Io(_))) => {
                     tracing::debug!(%client, %refused, "no TLS")
                 }
                 Err(refused) => {
-                    tracing::warn!(%client, refused = chain(&refused), "a client was turned away");
+                    tracing::warn!(%client, refused = chain(&refused), "client rejected");
                 }
             }
             drop(server_context);
@@ -336,7 +335,7 @@ async fn serve_tcp<A: RequestHandler>(listener: TcpListener, tls: Tls, server_co
     }
 }
 
-/// Small writes go out at once; a client that vanished is noticed.
+/// Enables `TCP_NODELAY` and keepalive.
 fn set_socket_options(stream: &TcpStream) {
     let set = stream.set_nodelay(true).and_then(|()| {
         rustix::net::sockopt::set_socket_keepalive(stream, true)?;
@@ -344,7 +343,7 @@ fn set_socket_options(stream: &TcpStream) {
         Ok(())
     });
     if let Err(error) = set {
-        tracing::debug!(%error, "options of a connection");
+        tracing::debug!(%error, "cannot set socket options");
     }
 }
 
@@ -372,9 +371,9 @@ where
     });
     let mut connection = pin!(
         http1::Builder::new()
-            // A client that has sent everything may close its side and still wait for the answer.
+            // A client may half-close after its request and still wait for the response.
             .half_close(true)
-            // Scripts of old look for `Api-Version`, not for `api-version`.
+            // Legacy scripts match `Api-Version`, not `api-version`.
             .title_case_headers(true)
             .timer(TokioTimer::new())
             .header_read_timeout(HEADER_READ_TIMEOUT)
@@ -383,13 +382,13 @@ where
     );
     let mut stop = server_context.stop.clone();
     let result = tokio::select! {
-        // First what has come: also a request of a client that is gone is carried out.
+        // Poll the connection first, so that a received request runs even if its client has disconnected.
         biased;
         result = connection.as_mut() => Some(result),
         _ = stop.wait_for(|stop| *stop) => None,
-        // Its client takes nothing: nothing that is said would reach it.
+        // The client has stopped reading, so close without writing anything more.
         () = hangup.requested() => return,
-        // Nor here; without this a silent stream would be kept for nobody.
+        // The client has disconnected; without this an idle stream would stay open forever.
         () = disconnect.disconnected_and_idle(busy) => return,
     };
     let result = match result {
@@ -404,7 +403,7 @@ where
     }
 }
 
-/// The next connection and its place; `None` when the engine stops.
+/// Accepts the next connection, with its permit; `None` at shutdown.
 async fn accept_next<T, A>(
     server_context: &ServerContext<A>,
     mut accept: impl FnMut(&mut Context<'_>) -> Poll<io::Result<T>>,

@@ -1,4 +1,4 @@
-//! TLS of the API's TCP ports: both sides show a certificate, or there is no request.
+//! Mutual TLS for the API's TCP ports. A client certificate is mandatory.
 
 mod material;
 
@@ -16,25 +16,25 @@ use crate::config::TlsFiles;
 pub use material::TlsError;
 pub(crate) use material::{TlsMaterial, server_config};
 
-/// From the connection to the end of the handshake. Whoever needs longer is cut off.
+/// Time limit from accept to the end of the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Why a connection has no TLS.
+/// Why a TLS handshake failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HandshakeError {
-    /// The client speaks no TLS, or shows nothing that is believed.
+    /// The client does not speak TLS or has no trusted certificate.
     #[error(transparent)]
     NoTls(#[from] TlsAcceptError),
-    /// It took too long.
-    #[error("no handshake in time")]
+    /// The handshake timed out.
+    #[error("TLS handshake timed out")]
     TimedOut,
 }
 
-/// Takes connections over TLS; cheap to clone. Its files are read again when they change, or what is in them is given: a new
-/// connection gets what is known then, the open ones go on.
+/// A TLS acceptor; cheap to clone. Certificates are reloaded when the files change, or are supplied by
+/// another process. A reload affects only new connections.
 #[derive(Debug, Clone)]
 pub(crate) struct Tls {
-    /// `None` where another process looks at the files.
+    /// `None` if another process watches the files.
     files: Option<TlsFiles>,
     config: Arc<Reload<Arc<ServerConfig>>>,
 }
@@ -44,7 +44,7 @@ fn read(files: &TlsFiles) -> Result<Arc<ServerConfig>, TlsError> {
 }
 
 impl Tls {
-    /// Reads the files.
+    /// Loads the certificate files.
     pub(crate) fn open(files: &TlsFiles) -> Result<Self, TlsError> {
         let config = Reload::new(files.paths(), || read(files))?;
         Ok(Self {
@@ -53,7 +53,7 @@ impl Tls {
         })
     }
 
-    /// With what another process has read; its news come by [`Tls::replace`].
+    /// Uses certificates loaded by another process; updates arrive through [`Tls::replace`].
     pub(crate) fn from_config(config: ServerConfig) -> Self {
         Self {
             files: None,
@@ -61,23 +61,23 @@ impl Tls {
         }
     }
 
-    /// New connections get this.
+    /// Replaces the configuration for new connections.
     pub(crate) fn replace(&self, config: ServerConfig) {
         self.config.set(Arc::new(config));
         tracing::info!("certificates of the TCP ports read again");
     }
 
-    /// The files as they are now, or were a moment ago.
+    /// The current TLS configuration, after checking the files for changes if that is due.
     async fn config(&self) -> Arc<ServerConfig> {
         if self.config.is_due() {
             let tls = self.clone();
-            // A task that is gone is an engine that ends.
+            // A join error means that the engine is shutting down.
             drop(tokio::task::spawn_blocking(move || tls.reload_if_changed()).await);
         }
         Arc::clone(&self.config.get())
     }
 
-    /// Reads the files again if they changed. What cannot be used is told once and leaves everything as it was.
+    /// Reloads the files if they changed. If they are invalid, logs once and keeps the old configuration.
     fn reload_if_changed(&self) {
         let Some(files) = &self.files else { return };
         match self.config.reload_if_changed(|| read(files)) {
@@ -85,12 +85,12 @@ impl Tls {
             Some(Ok(())) => tracing::info!("certificates of the TCP ports read again"),
             Some(Err(error)) => tracing::error!(
                 error = chain(&error),
-                "new certificates of the TCP ports cannot be used; going on with the old ones"
+                "new certificates of the TCP ports cannot be used; keeping the old ones"
             ),
         }
     }
 
-    /// Makes TLS of a connection. Whoever is refused is told why, as far as TLS lets.
+    /// Performs the TLS handshake. A rejected client gets the reason as far as TLS allows.
     pub(crate) async fn accept(&self, socket: TcpStream) -> Result<TlsStream<TcpStream>, HandshakeError> {
         let accepted = async {
             let socket = await_hello(socket).await?;

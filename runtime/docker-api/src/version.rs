@@ -1,12 +1,12 @@
-//! The versions of the Engine API that are spoken.
+//! Supported Engine API versions.
 
-/// The newest version of the API that is answered.
+/// The newest supported API version.
 pub(crate) const API_VERSION: &str = "1.44";
 
-/// The oldest.
+/// The oldest supported API version.
 pub(crate) const MIN_API_VERSION: &str = "1.12";
 
-/// The number behind its point.
+/// Minor number of `API_VERSION`.
 pub(crate) const API_MINOR: u32 = 44;
-/// The same of the oldest.
+/// Minor number of `MIN_API_VERSION`.
 pub(crate) const MIN_API_MINOR: u32 = 12;

@@ -1,6 +1,6 @@
-//! An engine in this process, driven by the stock docker CLI: the commands that people type, on a real host.
+//! Runs common commands of the stock docker CLI against an in-process engine on a real host.
 //!
-//! The test has its own `main` because the keeper is made from this very executable.
+//! The test has its own `main` because the engine re-executes this binary as the keeper.
 #![allow(
     clippy::print_stdout,
     clippy::print_stderr,
@@ -16,14 +16,14 @@ use std::time::{Duration, Instant};
 use berth_docker_api::{ApiConfig, Daemon};
 use berth_engine::{EngineConfig, ShutdownMode};
 
-/// Longer than any command here takes, shorter than the patience of whoever waits for the tests.
+/// Generous timeout for each command.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 const CLIENTS: [&str; 2] = ["/usr/local/bin/docker", "/usr/bin/docker"];
 
 const BUSYBOX: &str = "/bin/busybox";
 
-/// Programs that the cases call.
+/// BusyBox applets that the tests use.
 const APPLETS: [&str; 12] = [
     "sh", "cat", "echo", "sleep", "true", "false", "httpd", "ip", "id", "hostname", "wget", "ls",
 ];
@@ -63,7 +63,7 @@ fn run() -> Result<(), tokio::task::JoinError> {
                 .expect("the engine stops");
             assert!(
                 registered.borrow().is_empty(),
-                "containers are registered after the end"
+                "registrations remain after shutdown"
             );
             env.remove();
             outcome?;
@@ -72,7 +72,7 @@ fn run() -> Result<(), tokio::task::JoinError> {
     })
 }
 
-/// One engine's place on the host, apart from every other's.
+/// An isolated environment for one engine.
 #[derive(Clone)]
 struct TestEnv {
     directory: PathBuf,
@@ -129,7 +129,7 @@ impl TestEnv {
     }
 
     fn remove(&self) {
-        std::fs::remove_dir_all(&self.directory).expect("nothing of the engine holds its directory");
+        std::fs::remove_dir_all(&self.directory).expect("the engine has released its directory");
     }
 
     fn docker<I, S>(&self, arguments: I) -> Output
@@ -160,13 +160,13 @@ impl TestEnv {
             .spawn()
             .expect("docker runs");
         let mut stdin = child.stdin.take().expect("a pipe");
-        // A client that refuses early does not read all of it.
+        // A client that fails early does not read all of its input.
         let _ = stdin.write_all(input);
         drop(stdin);
         child.wait_with_output().expect("docker ends")
     }
 
-    /// Runs a command line, words at blanks; the result is `code`, standard output and standard error.
+    /// Runs a command line, split at spaces; returns the exit code, stdout and stderr.
     fn sh(&self, line: &str) -> (Option<i32>, String, String) {
         let output = self.docker(line.split(' '));
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim_end().to_owned();
@@ -190,7 +190,7 @@ impl TestEnv {
     fn wait_for(&self, what: &str, mut condition: impl FnMut() -> bool) {
         let end = Instant::now() + TIMEOUT;
         while !condition() {
-            assert!(Instant::now() < end, "{what} did not come");
+            assert!(Instant::now() < end, "timed out waiting for {what}");
             std::thread::yield_now();
         }
     }
@@ -303,7 +303,7 @@ async fn adoption() -> Result<(), tokio::task::JoinError> {
         .expect("the engine stops");
     let engine = env.start().await;
     let mut registrations = engine.engine().registrations();
-    // The loop says it as the first thing that it does.
+    // The event loop publishes the registrations as soon as it starts.
     let registered = tokio::time::timeout(TIMEOUT, registrations.wait_for(|all| !all.is_empty()))
         .await
         .map(|all| all.expect("the engine runs").len());
@@ -323,7 +323,7 @@ async fn adoption() -> Result<(), tokio::task::JoinError> {
         .await
         .expect("the engine stops");
     env.remove();
-    assert_eq!(before?, after?, "the container ran on");
+    assert_eq!(before?, after?, "the container kept running");
     assert_eq!(registered, Ok(1), "it is registered again");
     Ok(())
 }

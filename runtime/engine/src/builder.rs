@@ -1,4 +1,4 @@
-//! Images made by a Dockerfile.
+//! Builds images from a Dockerfile.
 //!
 //! ```text
 //!   Dockerfile ──► stages that the target needs ──► steps ──► draft of an image
@@ -8,8 +8,8 @@
 //!                         known key: the kept draft    └── else: run it in a container, and keep the result
 //! ```
 //!
-//! Steps that were done are kept after a failure, too, so that the next build goes on from there. Whether a step was done before depends
-//! on contents and not on times of files: a fresh clone of a repository builds as fast as the old one.
+//! Completed steps are cached even if the build fails, so the next build resumes from there. Cache keys
+//! depend on file contents, not mtimes, so a fresh clone of a repository hits the cache.
 
 mod caches;
 mod contexts;
@@ -39,73 +39,73 @@ use crate::model::error::Failure;
 use crate::service::engine_handle::{EngineHandle, Images, PullEvent, PullRequest, send_progress};
 use stage::StageBuild;
 
-/// Messages of a pull that wait for a slow client.
+/// Pull events buffered for a slow client.
 const PULL_EVENT_CAPACITY: usize = 64;
 
-/// The longest `.dockerignore`, in bytes.
+/// Size limit of `.dockerignore`.
 const MAX_IGNORE_FILE_BYTES: u64 = 1 << 20;
 
-/// How clients begin the name of a Dockerfile that is none of the folder: it is no file of the build.
+/// Name prefix that clients give to a Dockerfile from outside the build context. The file is removed from the context.
 const EXTERNAL_DOCKERFILE_PREFIX: &[u8] = b".dockerfile.";
 
-/// What is told of a build.
+/// A build progress event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BuildEvent {
-    /// A step begins.
+    /// A step starts.
     Step {
-        /// Which one, counted from one.
+        /// The step number, starting at 1.
         number: usize,
-        /// How many there are.
+        /// The total number of steps.
         total: usize,
-        /// As it is written.
+        /// The instruction as written.
         text: String,
     },
-    /// It was done before.
+    /// The step was a cache hit.
     Cached,
-    /// Its command runs in a container.
+    /// The step's command is running in this container.
     Running(String),
-    /// What the command says.
+    /// Output of the command.
     Output(Vec<u8>),
-    /// The container is gone.
+    /// The intermediate container was removed.
     Removed(String),
-    /// What the image is after it.
+    /// The ID of the intermediate image after the step.
     StepImage(String),
-    /// An image is fetched.
+    /// Progress of an image pull.
     Pull(PullEvent),
-    /// Something that people should know.
+    /// A notice for the user.
     Note(String),
-    /// It is done: the id of the image.
+    /// The build finished with this image ID.
     Built(String),
-    /// It has this name now.
+    /// The image was tagged with this name.
     Tagged(String),
 }
 
-/// What all stages of a build need.
+/// State shared by all stages of a build.
 struct Builder {
     engine: EngineHandle,
     request: BuildRequest,
     stages: Stages,
     events: mpsc::Sender<BuildEvent>,
-    /// The files that came with the request.
+    /// Directory of the build context.
     context: PathBuf,
     workspace: BuildTempDir,
     steps: usize,
 }
 
-/// What a stage has become, and the key of its last step.
+/// The image built by a stage, and the cache key of its last step.
 #[derive(Clone)]
 struct BuiltStage {
     draft: PendingImage,
     key: String,
-    /// The arguments of a stage: those that begin with it have them, too.
+    /// The stage's `ARG` values, inherited by stages based on it.
     arguments: Vec<String>,
 }
 
 impl Images<'_> {
-    /// Makes an image of a Dockerfile and the files that are in an archive with it. What was done before is not done again.
+    /// Builds an image from a build context archive, using the build cache.
     ///
     /// # Errors
-    /// When the Dockerfile is not understood, a step fails or the disk refuses. The steps before are kept.
+    /// If the Dockerfile is invalid, a step fails or disk I/O fails. Earlier steps stay cached.
     pub async fn build(
         self,
         mut request: BuildRequest,
@@ -116,7 +116,7 @@ impl Images<'_> {
         let prepared = self.0.actions.with_images(move |images| {
             let workspace = images.create_build_dir()?;
             let files = workspace.path().join("context");
-            let failed = || berth_images::ImageError::io("unpacking the files of a build");
+            let failed = || berth_images::ImageError::io("unpacking the build context");
             fs::create_dir(&files).map_err(failed())?;
             let directory = File::open(&files).map_err(failed())?;
             berth_images::extract(context, directory.into(), ExtractOptions::default())?;
@@ -165,7 +165,7 @@ impl Images<'_> {
 }
 
 impl Images<'_> {
-    /// Keeps what steps have come to, also after a failure: the next try goes on from there.
+    /// Caches completed steps, even after a failure, so that a retry resumes from there.
     async fn cache_steps(self, steps: Vec<(String, PendingImage)>) {
         if steps.is_empty() {
             return;
@@ -175,19 +175,19 @@ impl Images<'_> {
             .actions
             .with_images(move |images| images.cache_steps(&steps));
         if let Err(error) = save.await {
-            tracing::warn!(%error, "the steps of a build were not kept, the next one does them again");
+            tracing::warn!(%error, "cannot cache build steps; the next build will repeat them");
         }
-        // Nobody waits for that.
+        // Trim the cache in the background.
         let actions = self.0.actions.clone();
         tokio::spawn(async move {
             if let Err(error) = actions.with_images(ImageStore::trim_build_cache).await {
-                tracing::warn!(%error, "no room was made among what builds keep, the next one does it");
+                tracing::warn!(%error, "cannot trim the build cache; the next build will retry");
             }
         });
     }
 }
 
-/// Reads the Dockerfile, and takes away what `.dockerignore` leaves out: clients that do not read it send it all.
+/// Reads the Dockerfile and deletes files excluded by `.dockerignore`, since some clients send everything.
 fn read_dockerfile(files: &Path, name: &str) -> Result<Dockerfile, Failure> {
     let root = Root::at(files)?;
     let path = Path::new("/").join(name.trim_start_matches('/'));
@@ -204,7 +204,7 @@ fn read_dockerfile(files: &Path, name: &str) -> Result<Dockerfile, Failure> {
     {
         fs::remove_file(files.join(path.strip_prefix("/").unwrap_or(&path)))?;
     }
-    // One beside the Dockerfile goes before that of the whole.
+    // `<Dockerfile>.dockerignore` takes precedence over the context's `.dockerignore`.
     let specific = format!("{name}.dockerignore");
     for name in [specific.as_str(), ".dockerignore"] {
         let path = Path::new("/").join(name.trim_start_matches('/'));
@@ -218,7 +218,7 @@ fn read_dockerfile(files: &Path, name: &str) -> Result<Dockerfile, Failure> {
     Ok(dockerfile)
 }
 
-/// Reads a Dockerfile that is called `name`.
+/// Parses a Dockerfile; `name` is for error messages.
 fn parse_dockerfile(bytes: &[u8], name: &str) -> Result<Dockerfile, Failure> {
     let dockerfile = Dockerfile::read(bytes);
     let dockerfile = dockerfile.map_err(|error| BuildFailure::Dockerfile(name.to_owned(), error))?;
@@ -232,7 +232,7 @@ fn parse_dockerfile(bytes: &[u8], name: &str) -> Result<Dockerfile, Failure> {
     }
 }
 
-/// Whether a frontend reads what is read here.
+/// Whether a `# syntax=` frontend is the standard Dockerfile frontend.
 fn is_supported_frontend(frontend: &str) -> bool {
     let name = frontend.strip_prefix("docker.io/").unwrap_or(frontend);
     let name = name.split([':', '@']).next().unwrap_or_default();
@@ -257,7 +257,7 @@ fn remove_ignored(directory: &Path, prefix: &str, ignored: &IgnoreRules) -> Resu
 }
 
 impl Builder {
-    /// Makes every stage that is needed; `kept` gets the steps that are worth to be kept.
+    /// Builds every required stage, collecting cacheable steps in `cache_entries`.
     async fn build_stages(
         &self,
         cache_entries: &mut Vec<(String, PendingImage)>,
@@ -294,7 +294,7 @@ impl Builder {
         last.ok_or(Failure::Stopping)
     }
 
-    /// The labels of the request, as an instruction behind all others.
+    /// The request's labels as a final `LABEL` instruction.
     fn labels(&self, from: &Instruction) -> Option<Instruction> {
         let quoted = |text: &str| {
             let chars = text.chars().flat_map(|ch| {
@@ -354,7 +354,7 @@ impl Builder {
         }
     }
 
-    /// An image that is taken from; it is pulled if it is not here.
+    /// Resolves a base or source image, pulling it if it is missing.
     async fn image(&self, name: &str, instruction: &Instruction) -> Result<BuiltStage, Failure> {
         let name = match self.request.context(name) {
             Some(NamedContext::Image(image)) => image,
@@ -367,7 +367,7 @@ impl Builder {
             None => None,
         };
         let found = match images.find(shared.as_deref().unwrap_or(name)).await {
-            // Only names are known elsewhere.
+            // An image given by ID cannot be pulled.
             Ok(image) if !self.request.pull || image.id == name => image,
             _ => {
                 let pulled = self.pull(name).await;
@@ -426,7 +426,7 @@ impl Builder {
         finished.await
     }
 
-    /// Empty directories and files that are needed until the end of the build.
+    /// Creates a temporary directory that lasts until the end of the build.
     fn create_temp_dir(&self, kind: &str) -> Result<PathBuf, Failure> {
         let path = self
             .workspace

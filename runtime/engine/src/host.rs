@@ -1,5 +1,5 @@
-//! What touches the machine: launches, mounts, networks, ports, names, logs and volumes. It knows the model, and tells the
-//! event loop what came of things by the inputs that are defined there.
+//! Side effects on the host: launches, mounts, networks, ports, DNS, logs and volumes. Depends on the model,
+//! and reports results to the event loop as `Input`s.
 
 pub(crate) mod actions;
 pub(crate) mod archive;

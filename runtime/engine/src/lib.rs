@@ -1,9 +1,9 @@
-//! The container engine: images, life cycle, networks, volumes, logs, and records that survive it.
+//! The container engine: images, lifecycle, networks, volumes, logs and persistent state.
 //!
-//! One thread owns the state of all containers; everything that takes time runs outside of it and comes back as an input.
-//! Others ask by an [`EngineHandle`]. The Docker Engine API is a crate of its own.
+//! One event loop thread owns all container state; slow work runs elsewhere and reports back as an input.
+//! Callers use an [`EngineHandle`]. The Docker Engine API is a separate crate.
 //!
-//! There are four levels, and each knows only what is below it: `builder`, `service`, `host`, `model`.
+//! Four layers, each depending only on those after it: `builder`, `service`, `host`, `model`.
 #![forbid(unsafe_code)]
 
 mod builder;

@@ -1,5 +1,5 @@
-//! What is known and decided, without touching the machine: containers, networks and names, the life of a container, health,
-//! restarts, and what the event loop is told. It knows nothing of the other two levels.
+//! Pure state and logic: containers, networks, names, lifecycle, health, restarts and the event loop's
+//! inputs. Depends on no other layer.
 
 pub(crate) mod address_pool;
 pub(crate) mod attachments;

@@ -1,4 +1,4 @@
-//! The engine itself: the event loop that owns all containers, their records, and the handle by which others ask.
+//! The running engine: the event loop that owns all containers, their persistence, and the public handle.
 
 pub(crate) mod boot;
 mod bridge_subnet;

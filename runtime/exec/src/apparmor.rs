@@ -1,5 +1,5 @@
-//! The AppArmor profile of containers. No distribution ships one: whoever runs containers loads it, under the name that
-//! docker gave it. `apparmor_parser` compiles it for the kernel; it is there wherever AppArmor is in use.
+//! The default AppArmor profile for containers. Distributions do not ship it, so the runtime loads it under
+//! Docker's name with `apparmor_parser`, which every AppArmor host has.
 
 use std::io::{self, Write as _};
 use std::process::{Command, Stdio};
@@ -11,9 +11,9 @@ use crate::host_info::apparmor;
 
 const PARSER: &str = "apparmor_parser";
 
-/// What a container may do is decided by its namespaces, capabilities and filter of system calls. This holds where those have
-/// a hole: no mounts, no settings of the kernel but its own, no look into the kernel's memory or firmware, and no signals
-/// or traces across its border except from the host.
+/// Defence in depth behind namespaces, capabilities and seccomp: denies mounts, sysctls other than the
+/// container's own, access to kernel memory and firmware, and signals or ptrace across the profile boundary
+/// except from the host.
 const PROFILE: &str = r"
 profile docker-default flags=(attach_disconnected, mediate_deleted) {
   network,
@@ -47,10 +47,10 @@ profile docker-default flags=(attach_disconnected, mediate_deleted) {
 }
 ";
 
-/// Loads the profile where AppArmor is active and there is none of its name; one of somebody else's stays.
+/// Loads the profile if AppArmor is active and no profile of that name exists.
 ///
 /// # Errors
-/// When it cannot be loaded: containers run without one then.
+/// If loading fails; containers then run unconfined.
 pub fn load_default_profile() -> Result<(), ExecError> {
     let missing = apparmor().is_some_and(|found| !found.profiles.contains(DEFAULT_PROFILE));
     if !missing {

@@ -1,4 +1,4 @@
-//! Messages with descriptors over a socket that keeps their bounds.
+//! Passes messages and file descriptors over a socket that preserves message boundaries.
 
 use std::io::{IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
@@ -11,7 +11,7 @@ use rustix::net::{
 };
 use rustix::process::Pid;
 
-/// The most descriptors of one message: gate, plan, root, network and users.
+/// Maximum descriptors per message: gate, plan, rootfs, network namespace and user namespace.
 const MAX_DESCRIPTORS: usize = 5;
 
 /// Sends one message.
@@ -35,7 +35,7 @@ pub(crate) fn send(
     }
 }
 
-/// Receives one message; no bytes are the end of the connection.
+/// Receives one message; length 0 means that the peer closed the connection.
 pub(crate) fn receive(
     socket: BorrowedFd<'_>,
     buffer: &mut [u8],
@@ -45,17 +45,17 @@ pub(crate) fn receive(
     Ok((message.length, message.descriptors))
 }
 
-/// A message as the kernel vouches for it.
+/// A received message with its ancillary data.
 #[derive(Debug)]
 pub(crate) struct Received {
-    /// In bytes; 0 is the end of the connection.
+    /// In bytes; 0 means that the peer closed the connection.
     pub(crate) length: usize,
-    /// Who sent it, where the socket asks for that.
+    /// The sender's PID, if the socket has `SO_PASSCRED` set.
     pub(crate) sender: Option<Pid>,
     pub(crate) descriptors: Vec<OwnedFd>,
 }
 
-/// The same, and who has sent it.
+/// Like `receive`, but also returns the sender.
 pub(crate) fn receive_from(
     socket: BorrowedFd<'_>,
     buffer: &mut [u8],

@@ -1,4 +1,5 @@
-//! What the process that clients of the API talk to gives up: root, files, networks, and most system calls.
+//! Sandbox for the process that serves API clients: it drops root, file system and network access, and most
+//! system calls.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -17,14 +18,14 @@ use rustix::thread::{CapabilitySet, CapabilitySets};
 use crate::host_info::architecture;
 use crate::sys::{self, SeccompFilter};
 
-/// The kernel's sets have so many bits; a number beyond its last capability is told.
+/// Width of the kernel's capability sets in bits. A number above the last capability fails with `EINVAL`.
 const CAPABILITY_BITS: u32 = 64;
 
-/// Bytes of memory that can be written. Some thousand connections with full buffers come to a half of it; what runs away
-/// ends by itself before the host suffers.
+/// `RLIMIT_DATA` in bytes. A few thousand connections with full buffers use half of it; a runaway process
+/// dies before the host suffers.
 const MAX_DATA_BYTES: u64 = 4 * 1024 * 1024 * 1024;
 
-/// What the process has none of: nothing of this is needed to move bytes between sockets.
+/// Resource limits that are set to zero: copying bytes between sockets needs none of these resources.
 const ZEROED_RLIMITS: [Resource; 7] = [
     Resource::RLIMIT_CORE,
     Resource::RLIMIT_FSIZE,
@@ -35,28 +36,28 @@ const ZEROED_RLIMITS: [Resource; 7] = [
     Resource::RLIMIT_RTPRIO,
 ];
 
-/// Closes all descriptors but the standard streams: whoever started the engine may have left some open.
+/// Closes all file descriptors except the standard streams: the engine's parent may have left some open.
 ///
 /// # Errors
-/// When the kernel knows no such call.
+/// When the kernel lacks `close_range`.
 pub fn close_inherited_fds() -> io::Result<()> {
     Ok(sys::close_from(3)?)
 }
 
-/// Leaves the host: an empty read-only root, a network without any interface, and nothing to share memory or names by.
-/// Then becomes another user, without groups, without any capability in any set, and without a way back through a program
-/// that would give some. Nobody of the same user may look into the process either, and it does not outlive the thread that
-/// started it. At most `files` descriptors can be open from here on. To be called before there is a second thread: what is
-/// given up belongs to threads.
+/// Isolates the process and drops its privileges. It gets an empty read-only root, a network namespace
+/// without interfaces, and private IPC and UTS namespaces. It then switches user, clears its groups and all
+/// capability sets, and sets `no_new_privs`. It becomes non-dumpable and is killed when its parent thread
+/// exits. At most `files` descriptors can be open afterwards. Call this before spawning a second thread:
+/// these attributes are per thread.
 ///
-/// What is open stays usable: sockets belong to the network that they were made in.
+/// Open descriptors stay usable: a socket stays in the network namespace where it was created.
 ///
 /// # Errors
-/// The first part that the kernel refuses; the process must end then.
+/// The first system call that fails; the process must then exit.
 pub fn drop_privileges(user: u32, group: u32, files: u64) -> io::Result<()> {
     isolate_from_host()?;
     set_rlimits(files)?;
-    // These need capabilities themselves.
+    // These calls need capabilities, so they come first.
     for capability in 0..CAPABILITY_BITS {
         match sys::drop_bounding(capability) {
             Err(Errno::INVAL) => break,
@@ -76,17 +77,17 @@ pub fn drop_privileges(user: u32, group: u32, files: u64) -> io::Result<()> {
     rustix::thread::set_capabilities(None, none)?;
     rustix::thread::set_no_new_privs(true)?;
     rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
-    // Becoming another user takes this back: it comes last.
+    // Changing the user clears the parent-death signal, so set it last.
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
     Ok(())
 }
 
-/// Leaves all threads with the system calls that moving bytes between open sockets takes. There can be no further thread
-/// then, no file, no program and no new socket but pairs. To be called when all threads are there, after
-/// [`drop_privileges`].
+/// Installs a seccomp filter on all threads that allows only the system calls needed to copy bytes between
+/// open sockets. It blocks creating threads, opening files, exec, and new sockets other than `socketpair`.
+/// Call it after [`drop_privileges`], once all threads have started.
 ///
 /// # Errors
-/// When the kernel has no filters, or a thread has another one; the process must end then.
+/// When the kernel lacks seccomp filters or a thread has a different filter; the process must then exit.
 pub fn install_seccomp_filter() -> io::Result<()> {
     let name = rustix::system::uname();
     let architecture = architecture(name.machine().to_bytes());
@@ -106,7 +107,7 @@ fn isolate_from_host() -> io::Result<()> {
     let private = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
     rustix::mount::mount_change(c"/", private)?;
     let root = empty_root()?;
-    // On top of the host's root: no directory of the host is needed.
+    // Mount it over `/`, so that no host directory is needed as a mount point.
     let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
     rustix::mount::move_mount(&root, c"", rustix::fs::CWD, c"/", flags)?;
     rustix::process::fchdir(&root)?;
@@ -116,7 +117,7 @@ fn isolate_from_host() -> io::Result<()> {
     Ok(())
 }
 
-/// A file system with nothing in it, and without room for anything.
+/// Creates an empty, read-only tmpfs with no free inodes.
 fn empty_root() -> Result<OwnedFd, Errno> {
     let context = rustix::mount::fsopen(c"tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
     rustix::mount::fsconfig_set_string(&context, c"nr_inodes", c"1")?;
@@ -137,7 +138,7 @@ fn set_rlimits(files: u64) -> io::Result<()> {
         (Resource::RLIMIT_NOFILE, files),
         (Resource::RLIMIT_DATA, MAX_DATA_BYTES),
     ] {
-        // What was less before stays so.
+        // Never raise a limit that is already lower.
         let (soft, hard) = getrlimit(resource)?;
         setrlimit(resource, soft.min(max), hard.min(max))?;
     }

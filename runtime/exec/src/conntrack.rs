@@ -1,7 +1,9 @@
-//! Flows of addresses that have lost their container. What still comes for the last owner must not reach the next one.
+//! Flushes conntrack entries of released container addresses, so that packets for an address's previous owner
+//! do not reach the next one.
 //!
-//! The kernel finds the flows of an address only by going through its whole table, which takes it milliseconds. So that is
-//! done when the address has a new owner soon, which in most networks is never; the kernel forgets flows by itself.
+//! To find an address's entries the kernel scans its whole table, which takes milliseconds. So they are
+//! flushed only when the address is reused soon, which in most networks never happens; otherwise they expire
+//! by themselves.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -10,17 +12,18 @@ use std::time::{Duration, Instant};
 
 use crate::netlink;
 
-/// Longer than the kernel remembers anything that is quiet but established TCP connections, whose packets a new owner refuses.
+/// Longer than every conntrack idle timeout except that of established TCP connections, whose packets the
+/// address's new owner rejects.
 const FLOW_RETENTION: Duration = Duration::from_secs(600);
 
-/// From here on, old entries are dropped whenever their number reaches a power of two.
+/// From this size on, expired entries are pruned whenever the count reaches a power of two.
 const PRUNE_THRESHOLD: usize = 1_024;
 
-/// Addresses that were left lately, and when: no more than the networks have.
+/// Recently released addresses and their release times. Bounded by the size of the subnets.
 #[derive(Debug, Default)]
 pub(crate) struct ReleasedAddresses {
     released_at: Mutex<BTreeMap<IpAddr, Instant>>,
-    /// When a daemon took over from one that may have left any address.
+    /// When this daemon took over from a previous one, which may have released any address.
     all_released_at: Option<Instant>,
 }
 
@@ -40,7 +43,7 @@ impl ReleasedAddresses {
         }
     }
 
-    /// Those of these addresses that were left lately; they have an owner from now on.
+    /// Returns which of `addresses` were released recently, and marks them as in use again.
     pub(crate) fn take(&self, addresses: impl IntoIterator<Item = IpAddr>, now: Instant) -> Vec<IpAddr> {
         let mut released_at = self.lock();
         let is_recent = |released: Instant| now.duration_since(released) < FLOW_RETENTION;
@@ -56,11 +59,11 @@ impl ReleasedAddresses {
     }
 }
 
-/// Has the kernel forget the flows of an address.
+/// Deletes the conntrack entries of an address.
 pub(crate) fn flush_flows(address: IpAddr) {
     if let Err(error) = netlink::flush_flows(address) {
-        // A kernel that tracks nothing has nothing to forget.
-        tracing::debug!(%address, %error, "the flows of an address were not forgotten");
+        // Harmless if the kernel has no connection tracking.
+        tracing::debug!(%address, %error, "cannot flush the conntrack entries of an address");
     }
 }
 

@@ -1,4 +1,4 @@
-//! Devices of the host: what a container's wishes come to, and all that there are.
+//! Host devices: resolves a container's device requests, or lists all devices.
 
 use std::fs;
 use std::io;
@@ -9,13 +9,14 @@ use berth_plan::{DeviceKind, DeviceRequest, DeviceRule, ResolvedDevice};
 
 use crate::error::ExecError;
 
-/// Devices of one container; each takes steps of the stage, which has a bound. What is beyond it is left out.
+/// Maximum devices per container; any more are skipped. Each device adds setup steps to the stage, whose step
+/// count is limited.
 const MAX_DEVICES: usize = 400;
 
-/// Directories below `/dev` are not deep; links make no loops, since none is followed below the first.
+/// Maximum directory depth under `/dev`. Symlinks cannot cause loops, since only the top-level path is followed.
 const MAX_DEPTH: usize = 8;
 
-/// Below `/dev`: a container has its own.
+/// Entries of `/dev` that are skipped because each container has its own.
 const PER_CONTAINER_ENTRIES: [&str; 8] = [
     "pts",
     "shm",
@@ -27,10 +28,10 @@ const PER_CONTAINER_ENTRIES: [&str; 8] = [
     "ptmx",
 ];
 
-/// Looks the devices up; those of a directory become one each.
+/// Resolves device requests. A directory expands to all the devices in it.
 ///
 /// # Errors
-/// When one is not there or is no device.
+/// When a path does not exist or is not a device.
 pub fn find_devices(requests: &[DeviceRequest]) -> Result<Vec<ResolvedDevice>, ExecError> {
     let mut found = Vec::new();
     for request in requests {
@@ -44,7 +45,7 @@ pub fn find_devices(requests: &[DeviceRequest]) -> Result<Vec<ResolvedDevice>, E
     Ok(found)
 }
 
-/// Every device of the host, with every right.
+/// Lists all host devices, with read, write and mknod access.
 ///
 /// # Errors
 /// When `/dev` cannot be read.
@@ -70,14 +71,14 @@ fn collect_devices(
     depth: usize,
     found: &mut Vec<ResolvedDevice>,
 ) -> io::Result<()> {
-    // Only what was asked for by name may be a link.
+    // Follow a symlink only if it was requested explicitly.
     let metadata = if depth == 0 {
         fs::metadata(host)
     } else {
         fs::symlink_metadata(host)
     };
     let metadata = metadata.map_err(|error| {
-        // Clients look for these words and end with 127.
+        // Clients match on this message and exit with 127.
         if error.kind() == io::ErrorKind::NotFound {
             io::Error::new(error.kind(), "no such file or directory")
         } else {
@@ -97,7 +98,7 @@ fn collect_devices(
         (false, false) => return Ok(()),
     };
     if found.len() >= MAX_DEVICES {
-        tracing::warn!(device = ?host, limit = MAX_DEVICES, "too many devices, this one is left out");
+        tracing::warn!(device = ?host, limit = MAX_DEVICES, "too many devices, skipping this device");
         return Ok(());
     }
     let (major, minor) = (
@@ -152,7 +153,7 @@ fn collect_directory(
             depth + 1,
             found,
         ) {
-            // It has gone meanwhile.
+            // The entry was removed in the meantime.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             result => result?,
         }

@@ -1,5 +1,5 @@
-//! The sockets on which the engine answers questions about names: they are in the container's network, and nobody else
-//! can reach them.
+//! Sockets of the engine's embedded DNS server. They are in the container's network namespace and unreachable
+//! from outside it.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4, TcpListener, UdpSocket};
@@ -10,15 +10,15 @@ use berth_plan::Endpoint;
 use crate::netlink::{NetworkError, connect, in_namespace};
 use crate::nft;
 
-/// Where a container finds its resolver.
+/// Address of the DNS resolver inside a container.
 pub const RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 
 /// The resolver's sockets in one container.
 #[derive(Debug)]
 pub struct DnsSockets {
-    /// For questions in datagrams.
+    /// Socket for DNS over UDP.
     pub udp: UdpSocket,
-    /// For questions in streams.
+    /// Listener for DNS over TCP.
     pub tcp: TcpListener,
 }
 
@@ -26,7 +26,7 @@ fn open_error() -> impl FnOnce(io::Error) -> NetworkError {
     NetworkError::kernel("opening the sockets of the resolver")
 }
 
-/// Opens them in the network namespace of the calling thread.
+/// Opens the DNS sockets in the calling thread's network namespace.
 fn open(address: SocketAddrV4) -> Result<DnsSockets, NetworkError> {
     let udp = UdpSocket::bind(address).map_err(open_error())?;
     let tcp = TcpListener::bind(address).map_err(open_error())?;
@@ -35,10 +35,10 @@ fn open(address: SocketAddrV4) -> Result<DnsSockets, NetworkError> {
     Ok(DnsSockets { udp, tcp })
 }
 
-/// Opens the sockets in a network namespace, on ports of their own: a container may use port 53 itself.
+/// Opens the DNS sockets in a network namespace, on ephemeral ports because the container may use port 53 itself.
 ///
 /// # Errors
-/// When the kernel refuses.
+/// When a system call fails.
 pub fn open_dns_sockets(namespace: BorrowedFd<'_>) -> Result<DnsSockets, NetworkError> {
     in_namespace(namespace, || {
         let sockets = open(SocketAddrV4::new(RESOLVER, 0))?;
@@ -49,10 +49,9 @@ pub fn open_dns_sockets(namespace: BorrowedFd<'_>) -> Result<DnsSockets, Network
     })
 }
 
-/// The port of name servers.
 const DNS_PORT: u16 = 53;
 
-/// Opens the sockets of a resolver in a network namespace of their own, which is a neighbour of the containers of a bridge.
+/// Opens the DNS sockets in a dedicated network namespace attached to the containers' bridge.
 pub(crate) fn open_on_bridge(endpoint: &Endpoint) -> Result<(DnsSockets, OwnedFd), NetworkError> {
     let namespace = connect(endpoint)?;
     let sockets = in_namespace(namespace.as_fd(), || {

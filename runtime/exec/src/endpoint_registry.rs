@@ -1,4 +1,4 @@
-//! Where the containers that run are plugged in: from here their places return when somebody has deleted a bridge.
+//! Tracks the network endpoints of running containers, so that they can be restored if a bridge is deleted.
 
 use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
@@ -6,28 +6,28 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use berth_plan::Endpoint;
 
-/// Whose a network namespace is.
+/// The owner of a network namespace.
 #[derive(Debug, Clone)]
 pub(crate) enum NetnsOwner {
-    /// That of a container, by its first process.
+    /// A container, identified by the PID of its main process.
     Container(u32),
-    /// One that the engine itself has.
+    /// The engine, which holds the namespace open.
     Engine(Arc<OwnedFd>),
 }
 
-/// The places in one network namespace.
+/// The endpoints in one network namespace.
 #[derive(Debug, Clone)]
 pub(crate) struct NetnsEndpoints {
     pub(crate) owner: NetnsOwner,
     pub(crate) endpoints: Vec<Endpoint>,
 }
 
-/// All of them, by the container's id.
+/// Network endpoints by container ID.
 #[derive(Debug, Default)]
 pub(crate) struct EndpointRegistry(Mutex<BTreeMap<String, NetnsEndpoints>>);
 
 impl EndpointRegistry {
-    /// These are all of a container, from now on.
+    /// Replaces a container's endpoints.
     pub(crate) fn set(&self, id: &str, owner: NetnsOwner, endpoints: Vec<Endpoint>) {
         if !endpoints.is_empty() {
             self.lock()
@@ -35,7 +35,7 @@ impl EndpointRegistry {
         }
     }
 
-    /// A container that runs has one more.
+    /// Adds an endpoint to a running container.
     pub(crate) fn add(&self, id: &str, pid: u32, endpoint: Endpoint) {
         let new = || NetnsEndpoints {
             owner: NetnsOwner::Container(pid),
@@ -46,7 +46,7 @@ impl EndpointRegistry {
         entry.endpoints.push(endpoint);
     }
 
-    /// Nobody has this one any more.
+    /// Removes an endpoint from whichever container has it.
     pub(crate) fn remove_endpoint(&self, endpoint: &Endpoint) {
         for entry in self.lock().values_mut() {
             entry
@@ -55,12 +55,12 @@ impl EndpointRegistry {
         }
     }
 
-    /// Its network goes.
+    /// Removes all of a container's endpoints.
     pub(crate) fn remove(&self, id: &str) {
         self.lock().remove(id);
     }
 
-    /// What is there now.
+    /// A snapshot of all endpoints.
     pub(crate) fn all(&self) -> Vec<(String, NetnsEndpoints)> {
         let all = self.lock();
         all.iter()
@@ -69,7 +69,7 @@ impl EndpointRegistry {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, NetnsEndpoints>> {
-        // Every change is one insertion or removal.
+        // Poisoning is harmless: every update is a single insertion or removal.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,4 +1,4 @@
-//! What can go wrong when a plan is carried out.
+//! Errors from executing a container's launch plan.
 
 use std::fmt;
 use std::io;
@@ -10,118 +10,119 @@ use crate::netlink::NetworkError;
 /// A failure of the container host or of its keeper.
 #[derive(Debug, thiserror::Error)]
 pub enum ExecError {
-    /// The kernel refused.
+    /// A system call failed.
     #[error("{doing}")]
     Io {
-        /// What was being done, naming the thing.
+        /// The operation that failed, including its target.
         doing: String,
-        /// The kernel's answer.
+        /// The OS error.
         source: io::Error,
     },
-    /// The network of the host.
+    /// A host networking operation failed.
     #[error(transparent)]
     Network(#[from] NetworkError),
-    /// The keeper's directory could be entered by others.
-    #[error("directory {} must belong to this user and be closed to everybody else", .path.display())]
+    /// The keeper's run directory is accessible to other users.
+    #[error("directory {} must be owned by this user and inaccessible to other users", .path.display())]
     RunDirectory {
         /// The directory.
         path: PathBuf,
     },
-    /// A device that a container is to get.
+    /// A device requested for a container cannot be used.
     #[error("error gathering device information while adding custom device {path:?}")]
     Device {
         /// The device.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The underlying error.
         source: io::Error,
     },
-    /// A mount cannot travel to or from the container.
+    /// The host mount does not support the requested mount propagation.
     #[error("path {} is mounted on {} but it is not a {wanted} mount", .path.display(), .mount.display())]
     Propagation {
-        /// What is to be mounted.
+        /// The mount source.
         path: PathBuf,
-        /// The mount that it is on.
+        /// The mount point that contains the source.
         mount: PathBuf,
-        /// What it should be.
+        /// The required propagation type.
         wanted: &'static str,
     },
-    /// Somebody else listens on the keeper's socket.
-    #[error("the process behind socket {} is not this user's", .path.display())]
+    /// Another user's process is listening on the keeper's socket.
+    #[error("the process listening on socket {} belongs to another user", .path.display())]
     ForeignKeeper {
         /// The socket.
         path: PathBuf,
     },
-    /// The keeper is older than the deadlines of containers.
+    /// The running keeper is too old to support container kill deadlines.
     #[error(
-        "the keeper of this host is of an earlier build, and cannot kill the container in time: stop berth with all its containers once"
+        "this host's keeper is from an earlier build and cannot enforce the container's kill deadline: stop \
+         berth with all its containers once"
     )]
     KeeperWithoutDeadlines,
-    /// A keeper of another release runs, and holds containers.
-    #[error("the keeper that runs speaks protocol {found}, not {wanted}")]
+    /// A keeper from another release is running and still has containers.
+    #[error("the running keeper speaks protocol {found}, not {wanted}")]
     KeeperVersion {
-        /// What it speaks.
+        /// The keeper's protocol version.
         found: u32,
-        /// What this executable speaks.
+        /// This executable's protocol version.
         wanted: u32,
     },
-    /// The connection ended, or never came to be.
+    /// The keeper connection was closed or could not be established.
     #[error("the keeper is gone")]
     KeeperGone,
     /// Another daemon has taken the keeper over.
     #[error("another daemon has taken over the keeper")]
     Replaced,
-    /// The keeper did not answer in time.
-    #[error("the keeper did not answer within {seconds} seconds")]
+    /// The keeper did not respond in time.
+    #[error("the keeper did not respond within {seconds} seconds")]
     Timeout {
-        /// How long it was waited for.
+        /// The timeout in seconds.
         seconds: u64,
     },
-    /// What came from the keeper was not understood.
-    #[error("the keeper's answer is not understood")]
+    /// The keeper's response could not be decoded.
+    #[error("malformed response from the keeper")]
     Malformed,
-    /// No such container runs.
-    #[error("container {id:?} does not run")]
+    /// The container is not running.
+    #[error("container {id:?} is not running")]
     NotRunning {
         /// The container.
         id: String,
     },
-    /// It was started without a terminal.
+    /// The container was started without a terminal.
     #[error("container {id:?} has no terminal")]
     NoTerminal {
         /// The container.
         id: String,
     },
-    /// The keeper holds as many attached clients as it takes.
+    /// The keeper has reached its limit of attached clients.
     #[error("too many clients are attached")]
     TooManyClients,
-    /// A text of the kernel could not be understood.
-    #[error("{} is not understood", .path.display())]
+    /// A procfs, sysfs or cgroup file could not be parsed.
+    #[error("cannot parse {}", .path.display())]
     Parse {
         /// The file.
         path: PathBuf,
     },
-    /// The kernel lacks what containers cannot do without.
+    /// The kernel lacks a feature that containers require.
     #[error("the kernel lacks {what}")]
     Kernel {
         /// The system call or file system.
         what: &'static str,
     },
-    /// The processes of a cgroup did not stop in time; they run on.
+    /// A cgroup did not freeze in time; its processes keep running.
     #[error("cgroup {} cannot be frozen", .path.display())]
     NotFrozen {
-        /// Its directory.
+        /// The cgroup directory.
         path: PathBuf,
     },
     /// A cgroup is still in use.
     #[error("cgroup {} cannot be emptied", .path.display())]
     CgroupBusy {
-        /// Its directory.
+        /// The cgroup directory.
         path: PathBuf,
     },
 }
 
 impl ExecError {
-    /// Whether an interface or a table is not there that an engine makes when it starts.
+    /// Whether the error means that an interface or nftables table created at engine startup is missing.
     pub(crate) fn is_missing_interface_or_table(&self) -> bool {
         let Self::Network(error) = self else {
             return false;
@@ -132,7 +133,7 @@ impl ExecError {
             || matches!(os_error, Some(libc::ENOENT | libc::ENODEV))
     }
 
-    /// Names what was being done.
+    /// Returns a closure that wraps an I/O error with the failed operation.
     pub(crate) fn io<E: Into<io::Error>>(doing: impl Into<String>) -> impl FnOnce(E) -> Self {
         let doing = doing.into();
         move |source| Self::Io {
@@ -141,7 +142,7 @@ impl ExecError {
         }
     }
 
-    /// Names what was being done with a path.
+    /// Returns a closure that wraps an I/O error with the failed operation and its path.
     pub(crate) fn path<E: Into<io::Error>>(doing: &'static str, path: &Path) -> impl FnOnce(E) -> Self {
         let path = path.to_owned();
         move |source| Self::Io {
@@ -151,46 +152,47 @@ impl ExecError {
     }
 }
 
-/// Why a container did not start. Nothing of it is left on the host.
+/// Why a container failed to start. No resources are left behind on the host.
 #[derive(Debug, thiserror::Error)]
 pub enum LaunchError {
-    /// The command is not there.
+    /// The command was not found.
     #[error("exec: {0:?}: {reason}", reason = missing(.0))]
     NotFound(String),
-    /// The command is there and cannot be executed.
+    /// The command exists but cannot be executed.
     #[error("exec: {0}")]
     PermissionDenied(NotExecutable),
-    /// A change of the host failed.
+    /// A host-side setup step failed.
     #[error("{step}")]
     Host {
         /// The step.
         step: String,
-        /// Why.
+        /// The underlying error.
         source: ExecError,
     },
-    /// A step inside of the container failed.
+    /// A setup step inside the container failed.
     #[error("{step}")]
     Stage {
         /// The step.
         step: String,
-        /// The kernel's answer.
+        /// The OS error.
         source: io::Error,
     },
-    /// The working directory is something else.
+    /// The working directory's path exists but is not a directory.
     #[error("Cannot mkdir: {} is not a directory", .0.display())]
     NotADirectory(PathBuf),
-    /// The plan cannot be carried out.
+    /// The launch plan is invalid.
     #[error("{step}: {reason}")]
     Malformed {
         /// The step, or the whole plan.
         step: String,
-        /// What is wrong with it.
+        /// Why the step or plan is invalid.
         reason: String,
     },
-    /// The process ended before it was the command's: by this signal, or by itself.
+    /// The process died before it could exec the command. Holds the signal that killed it, if any.
     #[error("the process {}", died(*.0))]
     Died(Option<i32>),
-    /// The process was killed because it was not the command's after this time, which is enough for everything but a disk that hangs.
+    /// The process was killed because it did not exec the command within the start timeout, which only a hung
+    /// disk should exceed.
     #[error("the process did not start within {} s", START_TIMEOUT.as_secs())]
     StartTimeout,
     /// The keeper failed.
@@ -198,16 +200,16 @@ pub enum LaunchError {
     Keeper(#[from] ExecError),
 }
 
-/// The kernel's own kill for memory is the usual one that nobody has asked for.
+/// Describes how the process died. An unexpected `SIGKILL` usually comes from the OOM killer.
 fn died(signal: Option<i32>) -> String {
     match signal {
-        Some(libc::SIGKILL) => "was killed while it started (is its memory limit too low?)".to_owned(),
-        Some(signal) => format!("was ended by signal {signal} while it started"),
-        None => "ended while it started".to_owned(),
+        Some(libc::SIGKILL) => "was killed during startup (is its memory limit too low?)".to_owned(),
+        Some(signal) => format!("was killed by signal {signal} during startup"),
+        None => "exited during startup".to_owned(),
     }
 }
 
-/// Names of commands are searched for, paths are not.
+/// The "not found" message: a bare command name is searched for in `$PATH`, a path is not.
 fn missing(name: &str) -> String {
     if name.contains('/') {
         format!("stat {name}: no such file or directory")
@@ -219,9 +221,9 @@ fn missing(name: &str) -> String {
 /// A command that cannot be executed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NotExecutable {
-    /// What the user called it.
+    /// The command name as the user gave it.
     pub name: String,
-    /// The kernel knows its format.
+    /// Whether the kernel recognises the executable format.
     pub known_format: bool,
 }
 

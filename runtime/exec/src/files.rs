@@ -1,4 +1,4 @@
-//! Looking at the files of a container from outside: every path is resolved by the kernel inside of the root.
+//! Access to a container's files from the host. The kernel resolves every path inside the container's root.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -11,12 +11,12 @@ use rustix::io::Errno;
 use crate::in_root::{DIRECTORY_MODE, InRootPath, SymlinkPolicy};
 use crate::root::Root;
 
-/// What is under a path.
+/// Metadata of a file in a container.
 #[derive(Debug)]
 pub struct PathMetadata {
-    /// The kernel's description.
+    /// The result of `fstat`.
     pub stat: Stat,
-    /// What a link says.
+    /// The target, if the file is a symlink.
     pub link: Option<PathBuf>,
 }
 
@@ -29,20 +29,20 @@ impl PathMetadata {
 }
 
 impl Root {
-    /// A directory of the host as a root: no link in it leads out of it.
+    /// Opens a host directory as a root that symlinks cannot escape.
     ///
     /// # Errors
-    /// When it is no directory or cannot be opened.
+    /// When the path is not a directory or cannot be opened.
     pub fn at(path: &Path) -> io::Result<Self> {
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let found = rustix::fs::open(path, flags, rustix::fs::Mode::empty())?;
         Ok(Self::from_fd(found))
     }
 
-    /// Looks at a path; with `follow` a link at its end is followed. None when there is nothing.
+    /// Returns a path's metadata, or `None` if it does not exist. With `follow`, a trailing symlink is followed.
     ///
     /// # Errors
-    /// When it cannot be looked at.
+    /// When the metadata cannot be read.
     pub fn metadata(&self, path: &Path, follow: bool) -> io::Result<Option<PathMetadata>> {
         let Some(inside) = InRootPath::new(path) else {
             return Ok(None);
@@ -61,10 +61,10 @@ impl Root {
         Ok(Some(PathMetadata { stat, link }))
     }
 
-    /// Opens a directory; what is missing of it is made, for this user and group.
+    /// Opens a directory, creating missing components with this user and group as owner.
     ///
     /// # Errors
-    /// When something else is in the way, or the disk refuses.
+    /// When a component is not a directory, or on an I/O error.
     pub fn create_dir_all(&self, path: &Path, owner: (u32, u32)) -> io::Result<OwnedFd> {
         let mut so_far = PathBuf::from("/");
         for part in path.components() {
@@ -92,10 +92,10 @@ impl Root {
         found.ok_or_else(|| io::ErrorKind::NotADirectory.into())
     }
 
-    /// Reads a file that is no longer than a limit; none when there is none.
+    /// Reads a file of at most `limit` bytes, or returns `None` if it does not exist.
     ///
     /// # Errors
-    /// When it is longer, or no file.
+    /// When the file exceeds the limit or is not a regular file.
     pub fn read_if_exists(&self, path: &Path, limit: u64) -> io::Result<Option<Vec<u8>>> {
         match self.metadata(path, true)? {
             Some(_) => self.read_bytes(path, limit).map(Some),
@@ -103,10 +103,10 @@ impl Root {
         }
     }
 
-    /// The directory that a path's last name is in, and that name; none when there is no such directory or no name.
+    /// Returns a path's open parent directory and its file name, or `None` if either is missing.
     ///
     /// # Errors
-    /// When it cannot be opened.
+    /// When the parent directory cannot be opened.
     pub fn parent(&self, path: &Path) -> io::Result<Option<(OwnedFd, Vec<u8>)>> {
         let (Some(above), Some(name)) = (path.parent(), path.file_name()) else {
             return Ok(None);

@@ -1,7 +1,7 @@
-//! The host's own firewall. Where its chain of forwarded packets drops what it does not know, as with ufw or beside docker,
-//! nothing would get out of a container or into one: a packet passes only when every table lets it. So that chain gets a
-//! rule that leaves the packets of our bridges to our own table. `iptables` writes it, the program that everybody else who
-//! uses the chain has too, in whichever of its two ways this host works.
+//! Integration with the host's firewall. A packet must pass every table, so a `FORWARD` chain that drops by
+//! default (as with ufw or Docker) would block all container traffic. A rule added to that chain accepts the
+//! traffic of our bridges and leaves filtering to our own table. It is written with `iptables`, like the
+//! chain's other rules, so it works with both the legacy and the nftables backend.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -10,13 +10,13 @@ use std::process::Command;
 use crate::netlink::NetworkError;
 use crate::nft::{self, NetworkConfig};
 
-/// The chains of one family.
+/// The iptables settings of one IP family.
 #[derive(Debug, Clone, Copy)]
 struct Family {
     program: &'static str,
-    /// The kernel's list of tables that the older way has.
+    /// The procfs file that lists the iptables-legacy tables.
     legacy_tables: &'static str,
-    /// The kernel's number for it.
+    /// The kernel's address family number.
     number: u8,
 }
 
@@ -32,22 +32,21 @@ const IPV6: Family = Family {
     number: 10,
 };
 
-/// What speaks with firewalld, and its zone that lets everything through: our own table judges what comes from there.
+/// The firewalld CLI, and the zone that accepts all traffic, which leaves filtering to our own table.
 const FIREWALLD: &str = "firewall-cmd";
 const FIREWALLD_TABLE: &str = "firewalld";
 const ZONE: &str = "trusted";
 
-/// How long it may wait for others who change rules, in seconds.
+/// How long `iptables -w` waits for the xtables lock, in seconds.
 const LOCK_TIMEOUT_SECONDS: &str = "10";
 
-/// The chain of forwarded packets, and the one for rules of the host's owner, which is to have the first word.
+/// The forwarding chain, and the chain for the administrator's rules, which must be evaluated first.
 const FORWARD: &str = "FORWARD";
 const USER_CHAIN: &str = "DOCKER-USER";
 
-/// Longest name of a chain.
 const MAX_CHAIN_NAME_LEN: usize = 28;
 
-/// Has the host's firewall let the packets of these networks through. Without such a firewall nothing is done.
+/// Allows these networks' traffic through the host's firewall. Does nothing if there is no firewall.
 pub(crate) fn allow_networks(table: &str, networks: &[NetworkConfig]) -> Result<(), NetworkError> {
     add_to_trusted_zone(networks)?;
     IPV4.allow_networks(table, &networks.iter().collect::<Vec<_>>())?;
@@ -59,13 +58,14 @@ pub(crate) fn allow_networks(table: &str, networks: &[NetworkConfig]) -> Result<
     IPV6.allow_networks(table, &ipv6_networks)
 }
 
-/// Takes back what [`allow_networks`] has added. What firewalld was told goes with the bridges.
+/// Removes the rules added by [`allow_networks`]. The firewalld zone assignments disappear with the bridges.
 pub(crate) fn remove_rules(table: &str) -> Result<(), NetworkError> {
     IPV4.remove_rules(table)?;
     IPV6.remove_rules(table)
 }
 
-/// Puts the bridges into firewalld's zone, where it runs. One that its owner has put into another zone stays there.
+/// Adds the bridges to the trusted zone if firewalld is running. A bridge that the administrator assigned to
+/// another zone stays there.
 pub(crate) fn add_to_trusted_zone(networks: &[NetworkConfig]) -> Result<(), NetworkError> {
     let Some(rules) = nft::TableRules::read(FIREWALLD_TABLE)? else {
         return Ok(());
@@ -102,11 +102,11 @@ impl Family {
             Ok(existing) => existing,
             Err(_) => match self.call(&["-N", &chain]) {
                 Ok(_) => String::new(),
-                // It is there: the list could not be had while somebody else changed it.
+                // The chain exists after all: listing it failed because of a concurrent change.
                 Err(error) => self.call(&["-S", &chain]).map_err(|_| error)?,
             },
         };
-        // All of them accept: their order does not matter.
+        // All these rules are `ACCEPT` rules, so their order does not matter.
         let existing: BTreeSet<&str> = existing.lines().filter(|line| line.starts_with("-A ")).collect();
         let wanted: BTreeSet<&str> = wanted.iter().map(String::as_str).collect();
         for rule in existing.difference(&wanted) {
@@ -119,7 +119,7 @@ impl Family {
         self.position_jump(&rules, &chain)
     }
 
-    /// Has the chain asked behind that of the host's owner.
+    /// Ensures that `FORWARD` jumps to `chain` after the jump to `DOCKER-USER`.
     fn position_jump(self, rules: &[&str], chain: &str) -> Result<(), NetworkError> {
         let place = |target: &str| {
             let jump = format!("-A {FORWARD} -j {target}");
@@ -132,7 +132,7 @@ impl Family {
         if ours.is_some() {
             self.call(&["-D", FORWARD, "-j", chain])?;
         }
-        // Rules are counted from one. What was before the owner's has moved up if it was ours.
+        // Rule numbers start at 1. If our earlier jump was just deleted, the `DOCKER-USER` jump has moved up by one.
         let rule_number = user_jump.map_or(1, |index| index + 2 - usize::from(ours.is_some()));
         self.call(&["-I", FORWARD, &rule_number.to_string(), "-j", chain])
             .map(drop)
@@ -150,7 +150,7 @@ impl Family {
         self.call(&["-X", &chain]).map(drop)
     }
 
-    /// Whether the host has such a chain at all: to ask the program would make one.
+    /// Whether the host has a `filter` table. Querying `iptables` would create one.
     fn has_filter_table(self) -> Result<bool, NetworkError> {
         let old = std::fs::read_to_string(self.legacy_tables).unwrap_or_default();
         Ok(old.lines().any(|table| table == "filter") || nft::has_filter(self.number)?)

@@ -1,16 +1,17 @@
-//! A stage sets its container up while the engine still plugs the network into its bridge, which takes longer the more ports the
-//! bridge has. The stage waits at this gate before it needs the interface.
+//! A pipe that blocks the stage until the container's network interface is ready. The stage sets up the
+//! container while the engine attaches the interface to the bridge, which gets slower as the bridge gains
+//! ports.
 
 use std::os::fd::{BorrowedFd, OwnedFd};
 
 use rustix::io::{Errno, retry_on_intr};
 use rustix::pipe::{PipeFlags, pipe_with};
 
-/// The engine's end. If it is dropped unused, as when the engine dies, the stage fails.
+/// The engine's (write) end of the pipe. If it is dropped unused, for example when the engine dies, the stage fails.
 #[derive(Debug)]
 pub(crate) struct GateOpener(OwnedFd);
 
-/// A closed gate, which is for the stage, and its opener.
+/// Creates the pipe. Returns the read end, on which the stage blocks, and the handle that unblocks it.
 pub(crate) fn new() -> Result<(OwnedFd, GateOpener), Errno> {
     let (gate, opener) = pipe_with(PipeFlags::CLOEXEC)?;
     Ok((gate, GateOpener(opener)))
@@ -18,12 +19,12 @@ pub(crate) fn new() -> Result<(OwnedFd, GateOpener), Errno> {
 
 impl GateOpener {
     pub(crate) fn open(self) {
-        // It fails only if nobody waits any more.
+        // The write fails only if the reader is gone.
         let _ = retry_on_intr(|| rustix::io::write(&self.0, &[1]));
     }
 }
 
-/// Waits until the gate is open. It allocates nothing.
+/// Blocks until the network interface is ready. Does not allocate.
 pub(crate) fn wait(gate: BorrowedFd<'_>) -> Result<(), Errno> {
     match retry_on_intr(|| rustix::io::read(gate, &mut [0]))? {
         0 => Err(Errno::NETDOWN),

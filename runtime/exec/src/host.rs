@@ -1,4 +1,4 @@
-//! What is done on the host before anything of a container runs.
+//! Host-side setup steps that run before the container's process starts.
 
 mod cgroup;
 mod delegation;
@@ -32,30 +32,30 @@ pub use network::PendingNetwork;
 pub(crate) use usage::read as usage;
 pub use usage::{CpuUsage, IoCount, MemoryUsage, Usage};
 
-/// The file of version 2 that says which controllers the groups below have.
+/// The cgroup v2 file that enables controllers for child cgroups.
 const SUBTREE_CONTROL: &str = "cgroup.subtree_control";
 
-/// What host steps hold that is no file of the kernel's.
+/// Namespaces and sockets that the host setup steps create and this process holds open.
 #[derive(Debug, Default)]
 pub(crate) struct HostResources {
-    /// It may still lack its interface.
+    /// The network namespace; its interface may not be attached yet.
     pub(crate) network: Option<PendingNetwork>,
     pub(crate) ports: Vec<Reservation>,
     pub(crate) dns_sockets: Option<DnsSockets>,
     pub(crate) services: Vec<ServiceSocket>,
 }
 
-/// Why steps were not carried out.
+/// A failed host setup step.
 #[derive(Debug)]
 pub(crate) struct StepFailure {
-    /// The place of the step that failed.
+    /// Index of the step that failed.
     pub(crate) index: usize,
-    /// So many of the first steps may be done, or half done.
+    /// Number of leading steps that may have been fully or partly applied.
     pub(crate) started: usize,
     pub(crate) source: ExecError,
 }
 
-/// Carries the steps out. The network is made beside the others, or has been begun even before.
+/// Runs the host setup steps. The network is created in parallel, unless the caller has already started creating it.
 ///
 /// # Errors
 /// The step that failed; nothing is undone.
@@ -86,7 +86,7 @@ pub(crate) fn run_steps(
             run_step(step, &mut resources, &mut network).map_err(|error| failed(index, error))?;
             index += 1;
         } else {
-            // All ports together.
+            // Publish consecutive ports in one batch.
             let free = ports.iter().try_for_each(PublishedRange::check_free);
             free.and_then(|()| table.publish(&ports))
                 .map_err(|error| failed(index, error.into()))?;
@@ -96,7 +96,7 @@ pub(crate) fn run_steps(
     Ok(resources)
 }
 
-/// The place that a step makes a network for, none for a network without one.
+/// For a step that creates a network namespace, returns its bridge endpoint; `Some(None)` means loopback only.
 pub(crate) fn network_of(step: &HostStep) -> Option<Option<&Endpoint>> {
     if let HostStep::Network { endpoint } = step {
         Some(Some(endpoint))
@@ -105,7 +105,7 @@ pub(crate) fn network_of(step: &HostStep) -> Option<Option<&Endpoint>> {
     }
 }
 
-/// The users that a step is about.
+/// The ID mapping, if the step creates a user namespace.
 fn id_map_of(step: &HostStep) -> Option<IdMap> {
     if let HostStep::Users { map } = step {
         Some(*map)
@@ -130,7 +130,7 @@ fn run_step(
             write_file(path, *mode, content)?;
             match owner {
                 Some((user, group)) => std::os::unix::fs::lchown(path, Some(*user), Some(*group))
-                    .map_err(ExecError::path("giving away", path)),
+                    .map_err(ExecError::path("changing the owner of", path)),
                 None => Ok(()),
             }
         }
@@ -156,7 +156,7 @@ fn run_step(
                 .map_or(Ok(()), PendingNetwork::wait_for_namespaces)?)
         }
         HostStep::Join { endpoint } => {
-            // The first interface comes first.
+            // The primary interface must be attached before any others.
             resources
                 .network
                 .as_mut()
@@ -172,21 +172,21 @@ fn run_step(
             resources.services = open_services(namespace(resources)?, ports)?;
             Ok(())
         }
-        // Made, or taken together, by the caller.
+        // The caller creates the user namespace and publishes ports in batches.
         HostStep::Users { .. } | HostStep::Publish { .. } => Ok(()),
     }
 }
 
 fn namespace(resources: &HostResources) -> Result<BorrowedFd<'_>, ExecError> {
     let missing = || ExecError::Io {
-        doing: "joining a network before one was made".to_owned(),
+        doing: "joining a network before the network namespace was created".to_owned(),
         source: std::io::ErrorKind::NotFound.into(),
     };
     let namespaces = resources.network.as_ref().and_then(PendingNetwork::namespaces);
     Ok(namespaces.ok_or_else(missing)?.network.as_fd())
 }
 
-/// Reserves the port of a step that says so.
+/// Reserves the port if this is a `ReservePort` step.
 pub(crate) fn reserve(step: &HostStep) -> Result<Option<Reservation>, ExecError> {
     let HostStep::ReservePort {
         protocol,
@@ -199,7 +199,7 @@ pub(crate) fn reserve(step: &HostStep) -> Result<Option<Reservation>, ExecError>
     Ok(Some(ports::reserve(protocol_of(*protocol), *address, *port)?))
 }
 
-/// What a step publishes, if it does.
+/// The published port range, if this is a `Publish` step.
 pub(crate) fn published(step: &HostStep) -> Option<PublishedRange> {
     let HostStep::Publish {
         protocol,
@@ -229,10 +229,10 @@ pub(crate) fn protocol_of(protocol: berth_plan::Protocol) -> Protocol {
     }
 }
 
-/// Writes a file of a container with these permission bits. The inode is kept: it may be mounted somewhere.
+/// Writes a container's file with the given mode. Keeps the inode, because the file may be bind-mounted.
 ///
 /// # Errors
-/// When it cannot be written.
+/// When the file cannot be written.
 pub fn write_file(path: &Path, mode: u32, content: &str) -> Result<(), ExecError> {
     let write = || -> std::io::Result<()> {
         let mut file = OpenOptions::new()
@@ -243,7 +243,7 @@ pub fn write_file(path: &Path, mode: u32, content: &str) -> Result<(), ExecError
             .custom_flags(OFlags::NOFOLLOW.bits().cast_signed())
             .open(path)?;
         file.write_all(content.as_bytes())?;
-        // Whatever the mask is, and whatever it was before.
+        // Set the mode regardless of the umask and the previous mode.
         File::set_permissions(&file, Permissions::from_mode(mode))
     };
     write().map_err(ExecError::path("writing", path))

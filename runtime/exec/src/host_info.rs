@@ -1,4 +1,4 @@
-//! What the daemon finds out about the host, once.
+//! One-time detection of the host's kernel features and resources.
 
 mod modules;
 
@@ -13,7 +13,7 @@ use crate::sys::{self, Probe};
 
 const CPU_SYSFS_DIR: &str = "/sys/devices/system/cpu";
 
-/// What containers cannot do without.
+/// System calls that containers require.
 const REQUIRED_SYSCALLS: [(Probe, &str); 5] = [
     (Probe::Clone3, "clone3"),
     (Probe::Openat2, "openat2"),
@@ -24,10 +24,10 @@ const REQUIRED_SYSCALLS: [(Probe, &str); 5] = [
 
 pub use modules::apparmor;
 
-/// Looks at the host.
+/// Detects the host's kernel features and resources.
 ///
 /// # Errors
-/// What containers cannot do without and is not there, by name.
+/// When a required kernel feature is missing; the error names it.
 pub fn detect_host_info() -> Result<HostFeatures, ExecError> {
     if let Some((_, what)) = REQUIRED_SYSCALLS
         .iter()
@@ -62,7 +62,7 @@ pub fn detect_host_info() -> Result<HostFeatures, ExecError> {
     })
 }
 
-/// The machine, when there are filters for it.
+/// Maps the `uname` machine name to an architecture for which seccomp filters exist.
 pub(crate) fn architecture(machine: &[u8]) -> Option<Architecture> {
     match machine {
         b"x86_64" => Some(Architecture::X86_64),
@@ -88,14 +88,15 @@ fn count_cpus() -> Result<u32, ExecError> {
     count_range_list(text.trim()).ok_or(ExecError::Parse { path })
 }
 
-/// Where a weight for block devices can be written, if anywhere.
+/// Which cgroup file sets the block I/O weight, if any.
 fn io_weight(layout: &CgroupLayout) -> Option<IoWeight> {
     match layout {
         CgroupLayout::V1 { .. } => [IoWeight::Blkio, IoWeight::BlkioBfq]
             .into_iter()
             .find(|candidate| has_control_file(layout, "blkio", candidate.file())),
         CgroupLayout::V2 { mount, .. } if has_control_file(layout, "io", "io.weight") => {
-            // Only the root has this file, where the kernel weighs by itself and not by its scheduler.
+            // `io.cost.qos` exists only in the root cgroup, on kernels that apply weights through iocost
+            // instead of the BFQ scheduler.
             let has_iocost = mount.join("io.cost.qos").exists();
             Some(if has_iocost { IoWeight::Io } else { IoWeight::IoBfq })
         }
@@ -103,7 +104,7 @@ fn io_weight(layout: &CgroupLayout) -> Option<IoWeight> {
     }
 }
 
-/// The CPUs or memory nodes of the root of the controller's tree.
+/// The CPUs or memory nodes of the root cpuset cgroup.
 fn cpuset(layout: &CgroupLayout, what: &str) -> String {
     let file = match layout {
         CgroupLayout::V1 { .. } => format!("cpuset.{what}"),
@@ -113,7 +114,7 @@ fn cpuset(layout: &CgroupLayout, what: &str) -> String {
     tree.and_then(|tree| read(&tree.join(file))).unwrap_or_default()
 }
 
-/// How many numbers `0-3,7` stands for.
+/// Counts the entries in a range list such as `0-3,7`.
 fn count_range_list(text: &str) -> Option<u32> {
     text.split(',').try_fold(0_u32, |sum, range| {
         let (first, last) = range.split_once('-').unwrap_or((range, range));
@@ -145,8 +146,8 @@ fn thermal_throttle() -> Vec<u32> {
     found
 }
 
-/// Whether a controller has a file. On v2 the root has none of them, and there may be no other group yet: there the
-/// controller decides, and all kernels that have it have the file.
+/// Whether a cgroup controller has a control file. On v2 the root has no such files and there may be no child
+/// cgroup yet, so only the controller is checked: every kernel that has it also has the file.
 fn has_control_file(layout: &CgroupLayout, controller: &str, file: &str) -> bool {
     match layout {
         CgroupLayout::V1 { hierarchies } => hierarchies
@@ -157,9 +158,9 @@ fn has_control_file(layout: &CgroupLayout, controller: &str, file: &str) -> bool
     }
 }
 
-/// Where the control groups are.
+/// Returns the cgroup version and mount points.
 pub(crate) fn cgroup_layout() -> Result<CgroupLayout, ExecError> {
-    // It is read once: the list of mounts grows with each container.
+    // Cached, because the mount table grows with each container.
     static LAYOUT: std::sync::OnceLock<CgroupLayout> = std::sync::OnceLock::new();
     match LAYOUT.get() {
         Some(layout) => Ok(layout.clone()),
@@ -197,7 +198,7 @@ struct CgroupMounts {
     unified: Option<PathBuf>,
 }
 
-/// Super block options that are no controllers.
+/// Superblock options that are not controller names.
 const NON_CONTROLLER_OPTIONS: [&str; 6] = [
     "rw",
     "ro",
@@ -207,7 +208,7 @@ const NON_CONTROLLER_OPTIONS: [&str; 6] = [
     "cpuset_v2_mode",
 ];
 
-/// Reads `/proc/self/mountinfo`. What is mounted twice counts once.
+/// Parses the cgroup mounts in `/proc/self/mountinfo`. A hierarchy that is mounted twice is listed once.
 fn parse_cgroup_mounts(text: &str) -> CgroupMounts {
     let mut found = CgroupMounts::default();
     for line in text.lines() {
@@ -246,7 +247,7 @@ fn hierarchy(options: &str, mount: PathBuf) -> Hierarchy {
     for option in options.split(',') {
         match option.split_once('=') {
             Some(("name", name)) => tree.name = Some(name.to_owned()),
-            // `release_agent=` and its like.
+            // Other key-value options, such as `release_agent=`.
             Some(_) => {}
             None if NON_CONTROLLER_OPTIONS.contains(&option) => {}
             None => tree.controllers.push(option.to_owned()),
@@ -255,7 +256,7 @@ fn hierarchy(options: &str, mount: PathBuf) -> Hierarchy {
     tree
 }
 
-/// The kernel writes blanks and backslashes of paths as octal numbers.
+/// Decodes the octal escapes that mountinfo uses for spaces and backslashes in paths.
 fn unescape(text: &str) -> PathBuf {
     let mut plain = String::with_capacity(text.len());
     let mut rest = text;

@@ -1,4 +1,4 @@
-//! Paths inside of a container's root: resolved by the kernel so that no symlink of an image leads out of it.
+//! Paths inside a container's root, resolved with `openat2` so that an image's symlinks cannot escape it.
 
 mod create_missing;
 
@@ -11,18 +11,18 @@ use rustix::io::Errno;
 
 use create_missing::RelativePath;
 
-/// How often a resolution is tried again that a rename elsewhere has disturbed.
+/// Maximum attempts when `openat2` fails because of a concurrent rename.
 const MAX_ATTEMPTS: u32 = 16;
 
-/// The mode of directories that are made on the way to a mount point.
+/// Mode of the parent directories created for a mount point.
 pub(crate) const DIRECTORY_MODE: Mode = Mode::from_raw_mode(0o755);
 
-/// How strictly a path is taken.
+/// How to treat symlinks when resolving a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SymlinkPolicy {
-    /// Followed, with the container's root as the root.
+    /// Follow symlinks, with the container's root as `/`.
     FollowInRoot,
-    /// Refused with ELOOP.
+    /// Reject symlinks with `ELOOP`.
     Reject,
 }
 
@@ -36,19 +36,19 @@ impl SymlinkPolicy {
     }
 }
 
-/// An absolute path of the container, taken apart beforehand: using it allocates nothing.
+/// An absolute path in the container, split in advance so that using it does not allocate.
 #[derive(Debug)]
 pub(crate) struct InRootPath {
-    /// `a/b/c`
+    /// The full path, such as `a/b/c`.
     path: CString,
-    /// `a/b`
+    /// The parent directory, such as `a/b`.
     parent: CString,
-    /// `c`
+    /// The last component, such as `c`.
     name: CString,
 }
 
 impl InRootPath {
-    /// Takes an absolute path without `.` and `..`; `None` for others.
+    /// Returns `None` unless the path is absolute and has no `.` or `..` components.
     pub(crate) fn new(path: &Path) -> Option<Self> {
         let mut components = path.components();
         if components.next() != Some(Component::RootDir) {
@@ -89,7 +89,7 @@ impl InRootPath {
         open(root, self.relative(), flags, links)
     }
 
-    /// The directory that the last name is in, opened, and that name.
+    /// Returns the open parent directory and the last path component.
     pub(crate) fn parent(&self, root: BorrowedFd<'_>) -> Result<(OwnedFd, &CStr), Errno> {
         let flags = OFlags::PATH | OFlags::DIRECTORY;
         Ok((
@@ -98,7 +98,7 @@ impl InRootPath {
         ))
     }
 
-    /// Opens the directory; what is missing of the path is made.
+    /// Opens the directory, creating missing components.
     pub(crate) fn open_or_create_dir(
         &self,
         root: BorrowedFd<'_>,
@@ -111,7 +111,7 @@ impl InRootPath {
         }
     }
 
-    /// Opens the file; what is missing is made, the file empty.
+    /// Opens the file, creating it empty, with its parents, if it is missing.
     pub(crate) fn open_or_create_file(
         &self,
         root: BorrowedFd<'_>,
@@ -203,7 +203,7 @@ mod tests {
             .unwrap();
         assert!(fs::read_dir(outside.path()).unwrap().next().is_none());
         assert!(inside(outside.path()).join("made/by").is_dir());
-        // As images have them: the zone of the clock, and sockets in a directory that comes with the start.
+        // Dangling symlinks typical of images: the time zone, and sockets in a directory created at startup.
         fs::create_dir_all(dir.path().join("etc")).unwrap();
         fs::create_dir_all(dir.path().join("var")).unwrap();
         symlink("../usr/zones/UTC", dir.path().join("etc/localtime")).unwrap();
@@ -217,7 +217,7 @@ mod tests {
             .open_or_create_file(fd.as_fd(), SymlinkPolicy::FollowInRoot)
             .unwrap();
         assert!(dir.path().join("run/app/a.sock").is_file());
-        // One that is never there, and ones that are not to be followed.
+        // A symlink loop, and a symlink that must not be followed.
         symlink("b", dir.path().join("a")).unwrap();
         symlink("a", dir.path().join("b")).unwrap();
         symlink("nowhere", dir.path().join("c")).unwrap();

@@ -1,5 +1,5 @@
-//! The first process of a container that asks for one: it runs the command, passes signals on to it, and reaps whatever
-//! loses its parent. It ends when the command does, as the command did.
+//! The init process for `--init`: runs the command, forwards signals to it and reaps orphans. It exits with
+//! the command's exit status.
 
 use std::ffi::OsString;
 use std::process::exit;
@@ -11,27 +11,27 @@ use nix::unistd::Pid;
 
 use crate::spawn::UnblockedCommand;
 
-/// As shells have it: the command is not there.
+/// Shell exit code for "command not found".
 const EXIT_NOT_FOUND: i32 = 127;
 
-/// The command cannot be executed.
+/// Shell exit code for a command that cannot be executed.
 const EXIT_NOT_EXECUTABLE: i32 = 126;
 
-/// What stands for the end by a signal, before its number.
+/// A process killed by a signal exits with this plus the signal number.
 const EXIT_SIGNAL_BASE: i32 = 128;
 
-/// Runs the words behind `--` to their end.
+/// Runs the command that follows `--` until it exits.
 pub fn run(args: impl Iterator<Item = OsString>) -> ! {
     let mut args = args.skip_while(|arg| arg != "--").skip(1);
     let Some(program) = args.next() else {
         exit(EXIT_NOT_FOUND);
     };
-    // Waited for below, one after the other; none has an effect by itself.
+    // Block all signals; the loop below handles them one at a time with `sigwait`.
     let all = SigSet::all();
     if all.thread_block().is_err() {
         exit(EXIT_NOT_EXECUTABLE);
     }
-    // A group of its own: what a terminal sends reaches it once, not twice.
+    // Use a separate process group, so that terminal signals reach the command once, not twice.
     let start = UnblockedCommand {
         program: &program,
         args: args.collect(),
@@ -41,7 +41,7 @@ pub fn run(args: impl Iterator<Item = OsString>) -> ! {
     let child = match start.spawn() {
         Ok(child) => child,
         Err(error) => {
-            // Nobody else can say it: the start itself has gone well.
+            // Report the error here, because to the engine the container has already started successfully.
             let text = format!("init: exec {}: {error}\n", program.to_string_lossy());
             let _ = rustix::io::write(rustix::stdio::stderr(), text.as_bytes());
             let missing = error.kind() == std::io::ErrorKind::NotFound;
@@ -56,16 +56,16 @@ pub fn run(args: impl Iterator<Item = OsString>) -> ! {
     loop {
         match all.wait() {
             Ok(Signal::SIGCHLD) => reap(child),
-            // They are for whoever reads from a terminal out of turn.
+            // Job control signals for background terminal access are not forwarded.
             Ok(Signal::SIGTTIN | Signal::SIGTTOU) => {}
-            // Its end is seen by the next SIGCHLD.
+            // If the child has exited, the next `SIGCHLD` reports it.
             Ok(signal) => drop(kill(child, signal)),
             Err(_) => {}
         }
     }
 }
 
-/// The terminal, if there is one, is the command's; it may have been stopped for reading too early.
+/// Makes the command the terminal's foreground process group, and resumes it in case an early read stopped it.
 fn set_foreground(child: Pid) {
     let stdin = rustix::stdio::stdin();
     let group = rustix::process::Pid::from_raw(child.as_raw());
@@ -76,7 +76,7 @@ fn set_foreground(child: Pid) {
     }
 }
 
-/// Takes the status of everything that has ended. One signal may stand for several.
+/// Reaps all exited children: one `SIGCHLD` may cover several.
 fn reap(child: Pid) {
     let mut status = None;
     loop {

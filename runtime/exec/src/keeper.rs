@@ -1,4 +1,5 @@
-//! The keeper: parent of every container. One thread, one loop; it outlives the daemon, which finds it by its socket.
+//! The keeper: the parent process of every container, with a single-threaded event loop. It outlives the
+//! daemon, which reconnects through its socket.
 
 mod client;
 mod container;
@@ -34,25 +35,26 @@ use log_file::LogFile;
 use orphans::OrphanGroups;
 use poller::{Poller, Source};
 
-/// How often deadlines are looked at while there are any. Nothing that depends on it is exact.
+/// How often pending deadlines are checked. None of them needs to be precise.
 const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What is read of a stream at a time: one container's turn, then it is the next one's.
+/// Bytes read from one stream before moving on to the next container.
 const READ_CHUNK_BYTES: usize = 64 * 1024;
 
-/// The most logs of containers that are gone which wait for room to tell of missing lines; for another one the last is given up.
+/// Maximum logs of removed containers kept open until there is disk space for their dropped-lines notice. At
+/// the limit, the newest entry is replaced.
 const MAX_PENDING_LOGS: usize = 1024;
 
-/// What lists of processes show.
+/// The name shown by `ps`.
 pub(crate) const PROCESS_NAME: &CStr = c"berth-keeper";
 
-/// The kernel kills it for memory after everything else. Without the right to ask for that it stays as it is.
+/// Makes the keeper the OOM killer's last choice. Has no effect without permission to lower the score.
 const OOM_SCORE_ADJ: &str = "-999";
 
 /// The exit code of a process that was not started as a keeper.
 const EXIT_NOT_A_KEEPER: i32 = 2;
 
-/// All that the keeper has.
+/// The keeper's state.
 #[derive(Debug)]
 struct Keeper {
     poller: Poller,
@@ -61,33 +63,33 @@ struct Keeper {
     containers: BTreeMap<String, Container>,
     clients: BTreeMap<u64, Client>,
     next_client: u64,
-    /// Processes that have handed over to another one and end now.
+    /// Intermediate processes that have forked their successor and still need to be reaped.
     helpers: BTreeMap<u64, WatchedFd>,
     next_helper: u64,
     orphan_groups: OrphanGroups,
-    /// Logs of containers that are gone, which lack lines and had no room to say so.
+    /// Logs of removed containers whose dropped-lines notice is waiting for disk space.
     pending_logs: Vec<LogFile>,
-    /// Something has a deadline.
+    /// Whether any deadline is pending.
     has_deadlines: bool,
-    /// Ends when the last container has.
+    /// Whether to exit once the last container has exited.
     shutting_down: bool,
-    /// What is being read, for all streams in turn.
+    /// Read buffer shared by all streams.
     buffer: Vec<u8>,
     open_files: (u64, u64),
     child_stack: sys::ChildStack,
 }
 
-/// Runs as the keeper: standard input is the socket it listens on. Ends when the daemon says so, or when it is gone and
-/// nothing is held for it.
+/// Runs the keeper; stdin is its listening socket. Exits when the daemon requests it, or when the daemon has
+/// disconnected and no containers remain.
 pub fn run() -> ! {
-    // Itself again, as a stage.
+    // The keeper has re-executed itself to run as a stage.
     if let Some(open_files) = reexec::parse_stage_args(std::env::args().skip(2)) {
         reexec::run(open_files);
     }
     let keeper = set_up();
     let code = match keeper.map(Keeper::serve) {
         Ok(Ok(())) => 0,
-        // Nobody listens to a keeper: its exit code is all that it can say.
+        // The keeper's output goes to `/dev/null`, so the errno is reported as the exit code.
         Ok(Err(errno)) | Err(errno) => errno.raw_os_error().max(EXIT_NOT_A_KEEPER),
     };
     std::process::exit(code)
@@ -102,7 +104,7 @@ fn set_up() -> Result<Keeper, Errno> {
     rustix::stdio::dup2_stdin(&null)?;
     rustix::stdio::dup2_stdout(&null)?;
     rustix::stdio::dup2_stderr(&null)?;
-    // The number is a stage's: nothing of ours may get it. Kept open for good.
+    // Reserve the descriptor number that stages use for their report pipe. It is never closed.
     sys::dup_to(null.as_fd(), REPORT_FD)?;
     if std::os::fd::AsRawFd::as_raw_fd(&null) == REPORT_FD {
         let _ = std::os::fd::IntoRawFd::into_raw_fd(null);
@@ -136,20 +138,20 @@ fn set_up() -> Result<Keeper, Errno> {
     })
 }
 
-/// The clock of the containers' deadlines. It goes on while the host is suspended.
+/// Reads `CLOCK_BOOTTIME`, the clock for container deadlines. It keeps running during suspend.
 #[must_use]
 pub fn since_boot() -> Duration {
     Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or(Duration::MAX)
 }
 
-/// Takes all that is allowed for itself; containers get what there was before.
+/// Raises `RLIMIT_NOFILE` to the hard limit. Returns the previous limits, which containers get.
 fn raise_nofile_limit() -> (u64, u64) {
     let before = getrlimit(Resource::Nofile);
     let raised = Rlimit {
         current: before.maximum,
         maximum: before.maximum,
     };
-    // With fewer files there are fewer containers; each start says so when it happens.
+    // A failure only limits the number of containers; a start that runs out of descriptors reports it.
     let _ = setrlimit(Resource::Nofile, raised);
     let number = |limit: Option<u64>| limit.unwrap_or(u64::MAX);
     (number(before.current), number(before.maximum))
@@ -158,7 +160,7 @@ fn raise_nofile_limit() -> (u64, u64) {
 impl Keeper {
     fn serve(mut self) -> Result<(), Errno> {
         let mut greeted = false;
-        // A look goes through all containers, so it does not follow each event.
+        // A deadline check scans all containers, so it does not run after every event.
         let mut next_check = Instant::now();
         loop {
             let timeout = self
@@ -178,7 +180,7 @@ impl Keeper {
         }
     }
 
-    /// Without a daemon and without anything to hold for one there is no use for a keeper.
+    /// Whether the keeper can exit: shutdown is complete, or it has neither a daemon nor containers.
     fn is_done(&self, greeted: bool) -> bool {
         if self.shutting_down {
             return !self.containers.values().any(Container::is_alive);
@@ -222,7 +224,7 @@ impl Keeper {
         self.has_deadlines = has_deadlines;
     }
 
-    /// Has logs tell of the lines that they lack. True while some have no room for it.
+    /// Retries writing dropped-lines notices to the logs. Returns true while any is still pending.
     fn retry_loss_notices(&mut self, now: Instant) -> bool {
         self.pending_logs.retain_mut(|log| !log.retry_loss_notice(now));
         let mut pending = !self.pending_logs.is_empty();
@@ -230,7 +232,8 @@ impl Keeper {
             .containers
             .values_mut()
             .filter_map(|container| container.log.as_mut())
-            // Only these are written to: after each clone the first write to a page of memory is a fault.
+            // Avoid mutating the other logs: after each `clone`, the first write to a page causes a
+            // copy-on-write fault.
             .filter(|log| log.has_unreported_loss())
         {
             pending |= !log.retry_loss_notice(now);
@@ -238,7 +241,7 @@ impl Keeper {
         pending
     }
 
-    /// Lets go of a container.
+    /// Removes a container, keeping its log if a dropped-lines notice is pending.
     fn remove_container(&mut self, id: &str) -> Option<Container> {
         let mut container = self.containers.remove(id)?;
         if let Some(log) = container.log.take().filter(LogFile::has_unreported_loss) {
@@ -249,9 +252,9 @@ impl Keeper {
         Some(container)
     }
 
-    /// The process has ended: its streams are read to their ends, then its end is told.
+    /// Handles a process exit: drains its output, then reports the exit to the daemon.
     fn on_process_exit(&mut self, id: &str) {
-        // Whether it has been the command's is known before its end is.
+        // Read the stage's report first, to know whether the process reached exec.
         self.read_report(id);
         let Some(container) = self.containers.get_mut(id) else {
             return;
@@ -260,8 +263,7 @@ impl Keeper {
             return;
         };
         if let Phase::Starting { .. } = container.phase {
-            // It has said all that it will ever say, although the process that it took over from may not have ended
-            // yet and keep the report open.
+            // The report is complete, even if the intermediate process is still alive and holds the pipe open.
             self.finish_start(id);
         }
         let Some(container) = self.containers.get_mut(id) else {
@@ -312,7 +314,7 @@ impl Keeper {
         }
     }
 
-    /// A start that came to nothing: its clients wait on, for the next one or for being forgotten.
+    /// Discards a container whose start failed. Attached clients keep waiting for the next start or a `Forget` request.
     fn drop_container(&mut self, id: &str) {
         if let Some(mut container) = self.remove_container(id) {
             container.drop_streams(&mut self.poller);
@@ -322,7 +324,7 @@ impl Keeper {
     fn container_states(&self) -> Vec<ContainerRecord> {
         let known = |(id, container): (&String, &Container)| {
             if container.forgotten {
-                // Its end will not be told, so nobody may count on it.
+                // Omit a forgotten container, because its exit will not be reported.
                 return None;
             }
             let exit = match &container.phase {

@@ -1,5 +1,5 @@
-//! The keepers of this host. As long as an engine works, or one of its containers runs, its keeper is there: so these tell which
-//! engines there are, and a keeper is found also when somebody has deleted its socket.
+//! Finds the keepers on this host. A keeper runs as long as its engine or any of its containers does, so this
+//! also reveals the engines. It works even if a keeper's socket file was deleted.
 
 use std::fs;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
@@ -13,29 +13,29 @@ use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open}
 use crate::keeper;
 use crate::sys;
 
-/// The keeper's socket, in its directory.
+/// File name of the keeper's socket.
 pub(crate) const SOCKET_NAME: &str = "keeper.sock";
 
-/// The keeper's control group, below the engine's. No container has such an id.
+/// Name of the keeper's cgroup under the engine's. It cannot collide with a container ID.
 pub(crate) const KEEPER_CGROUP: &str = "keeper";
 
-/// What the kernel writes behind the path of a file without a name.
+/// The suffix that procfs appends to the path of an unlinked file.
 const DELETED_SUFFIX: &str = " (deleted)";
 
-/// The bit of `CAP_SYS_ADMIN`, which a keeper has. A container that has it, and sees the host's processes, could as well end the
-/// engine.
+/// A real keeper has `CAP_SYS_ADMIN`. A container with this capability in the host's PID namespace could
+/// impersonate a keeper, but could also kill the engine.
 const CAP_SYS_ADMIN: u64 = 1 << 21;
 
-/// A keeper that lives.
+/// A running keeper process.
 #[derive(Debug)]
 pub struct RunningKeeper {
     pid: u32,
-    /// Its socket's file, which may have no name any more.
+    /// The keeper's socket file, which may have been unlinked.
     socket: OwnedFd,
     directory: PathBuf,
 }
 
-/// Looks for them among the host's processes. Those that cannot be looked at are left out.
+/// Scans `/proc` for keepers, skipping processes that cannot be inspected.
 #[must_use]
 pub fn running_keepers() -> Vec<RunningKeeper> {
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
@@ -48,7 +48,7 @@ pub fn running_keepers() -> Vec<RunningKeeper> {
 }
 
 impl RunningKeeper {
-    /// What is said of the number is of the process behind the descriptor, or the last step fails.
+    /// Inspects a candidate keeper. Safe against PID reuse: `pidfd_getfd` fails if the original process has exited.
     fn inspect(pid: u32) -> Option<Self> {
         let number = Pid::from_raw(pid.cast_signed())?;
         let process = pidfd_open(number, PidfdFlags::empty()).ok()?;
@@ -73,46 +73,46 @@ impl RunningKeeper {
         })
     }
 
-    /// The number of its process.
+    /// The keeper's PID.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.pid
     }
 
-    /// Whether it is still there.
+    /// Whether the keeper is still running.
     #[must_use]
     pub fn is_alive(&self) -> bool {
-        // One that has ended and was not asked for its status has no program any more.
+        // A zombie has no `exe` link.
         fs::read_link(format!("/proc/{}/exe", self.pid)).is_ok()
     }
 
-    /// Where its socket is, or was.
+    /// The directory that contains, or contained, the keeper's socket.
     #[must_use]
     pub fn directory(&self) -> &Path {
         &self.directory
     }
 
-    /// A path as the keeper sees it, seen from here: its engine may have mounts of its own.
+    /// Resolves a path through the keeper's `/proc/PID/root`, since its engine may have its own mount namespace.
     #[must_use]
     pub fn path_in_root(&self, path: &Path) -> PathBuf {
         let root = PathBuf::from(format!("/proc/{}/root", self.pid));
         root.join(path.strip_prefix("/").unwrap_or(path))
     }
 
-    /// Whether its engine's bridges are in the network of this process.
+    /// Whether the keeper, and so its engine's bridges, is in this process's network namespace.
     #[must_use]
     pub fn shares_network(&self) -> bool {
         shares_namespace(&PathBuf::from(format!("/proc/{}", self.pid)), "net")
     }
 
-    /// The control group of its engine, by its name below the mount points; none where the keeper has no group of its own.
+    /// The engine's cgroup, relative to the cgroup mount, or `None` if the keeper has no dedicated cgroup.
     #[must_use]
     pub fn cgroup_parent(&self) -> Option<String> {
         parent_in(&fs::read_to_string(format!("/proc/{}/cgroup", self.pid)).ok()?)
     }
 
-    /// Whether it listened in this directory until somebody deleted its socket. One of the same path may be on another file
-    /// system, which only its own engine sees.
+    /// Whether the keeper's socket was deleted from this directory. Also compares devices, because the same
+    /// path may be on another file system in another mount namespace.
     #[must_use]
     pub fn has_deleted_socket_in(&self, directory: &Path) -> bool {
         let (Ok(socket), Ok(metadata)) = (rustix::fs::fstat(&self.socket), fs::metadata(directory)) else {
@@ -121,7 +121,7 @@ impl RunningKeeper {
         self.directory == directory && socket.st_nlink == 0 && socket.st_dev == metadata.dev()
     }
 
-    /// By which it can be connected to.
+    /// An address that reaches the socket even if it was unlinked.
     pub(crate) fn address(&self) -> Result<SocketAddrUnix, Errno> {
         SocketAddrUnix::new(path_of(&self.socket))
     }
@@ -131,7 +131,7 @@ fn path_of(file: &OwnedFd) -> String {
     format!("/proc/self/fd/{}", file.as_raw_fd())
 }
 
-/// Whether a process is in the same namespace of a kind as this one.
+/// Whether a process shares this process's namespace of the given kind.
 fn shares_namespace(process: &Path, kind: &str) -> bool {
     let number = |process: &Path| fs::metadata(process.join("ns").join(kind)).map(|found| found.ino());
     matches!((number(process), number(Path::new("/proc/self"))), (Ok(its), Ok(own)) if its == own)
@@ -154,14 +154,14 @@ fn sockets(process: &Path) -> impl Iterator<Item = RawFd> {
     sockets.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
-/// The directory of a keeper's socket, by what the kernel calls that.
+/// Returns the directory of a keeper socket, given its path as procfs shows it.
 fn directory_of(socket: &Path) -> Option<PathBuf> {
     let name = socket.file_name()?.to_str()?;
     (name.strip_suffix(DELETED_SUFFIX).unwrap_or(name) == SOCKET_NAME).then_some(())?;
     socket.parent().map(Path::to_owned)
 }
 
-/// The parent of the keeper's group in a list like `/proc/self/cgroup`.
+/// Finds the parent of the keeper's cgroup in the contents of `/proc/PID/cgroup`.
 fn parent_in(list: &str) -> Option<String> {
     let groups = list.lines().filter_map(|line| line.splitn(3, ':').nth(2));
     let mut parents = groups.filter_map(|group| group.strip_suffix(KEEPER_CGROUP)?.strip_suffix('/'));

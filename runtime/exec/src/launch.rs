@@ -1,4 +1,5 @@
-//! The daemon's side of a start: it carries out the host's part of a plan, sends the rest to the keeper, and hears how containers end.
+//! The daemon's side of a container start: runs the plan's host steps, sends the rest to the keeper, and
+//! receives exit events.
 //!
 //! ```text
 //!   engine ── host steps ──► bridge, nftables, cgroups, ports     (undone here if anything fails)
@@ -8,10 +9,10 @@
 //!      ◄──────── Started, Exited ──┘
 //! ```
 //!
-//! The engine never clones a container itself. The kernel ends or orphans the children of a process that dies, so an engine that was
-//! the parent could not be restarted under running containers. One keeper for all is small, speaks a versioned protocol, and outlives
-//! any number of engines; the next one connects to it and adopts what runs. A keeper for each container, as other runtimes have, would
-//! cost a process for each.
+//! The engine never clones a container itself: children are killed or orphaned when their parent dies, so the
+//! engine could not restart while containers run. The single keeper is small, has a versioned protocol and
+//! outlives engine restarts; each new engine connects to it and adopts the running containers. A shim per
+//! container, as in other runtimes, would cost one process each.
 
 mod cgroups;
 mod connection;
@@ -56,22 +57,22 @@ use keeper_process::KeeperProcess;
 use network_repair::Bridges;
 pub use network_repair::NetworkRepairState;
 
-/// Reports on their way to the engine; at the bound the keeper keeps the next ones.
+/// Capacity of the queue of exit events to the engine. When it is full, the keeper buffers further events.
 const EVENT_QUEUE_CAPACITY: usize = 1024;
 
 const SIGKILL: i32 = 9;
 
-/// Only asks whether there is somebody to send a signal to.
+/// Signal 0, which only checks that the process exists.
 const NO_SIGNAL: i32 = 0;
 
-/// Where an engine works, and with which names.
+/// The paths and host resource names that an engine uses.
 #[derive(Debug, Clone)]
 pub struct HostConfig {
-    /// The directory of the keeper's socket: this user's, closed to everybody else.
+    /// Directory of the keeper's socket. It must be owned by this user and inaccessible to others.
     pub run_dir: PathBuf,
-    /// What the keeper is made from: as `EXECUTABLE __keeper` it must call [`crate::keeper::run`].
+    /// The keeper's executable. When run as `EXECUTABLE __keeper` it must call [`crate::keeper::run`].
     pub executable: PathBuf,
-    /// The bridge of the containers.
+    /// The default bridge for containers.
     pub bridge: BridgeConfig,
     /// The nftables table.
     pub table: String,
@@ -79,79 +80,80 @@ pub struct HostConfig {
     pub cgroup_parent: String,
 }
 
-/// News of a container.
+/// A container event from the keeper.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum KeeperEvent {
-    /// It has ended. Its log is complete. The keeper remembers it until [`Launcher::forget`].
+    /// The container has exited and its log is complete. The keeper retains the exit status until [`Launcher::forget`].
     Exited {
-        /// Which.
+        /// The container ID.
         id: String,
-        /// How.
+        /// The exit status.
         exit: Exit,
     },
 }
 
-/// How a container ended.
+/// A container's exit status.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Exit {
-    /// The status, or 128 and the signal; 255 when nobody saw it.
+    /// The exit code, 128 plus the signal number, or 255 if unknown.
     pub code: i32,
-    /// The signal that ended it.
+    /// The signal that killed the process.
     pub signal: Option<i32>,
-    /// The kernel killed a process of it for memory.
+    /// The OOM killer killed one of the container's processes.
     pub oom_killed: bool,
-    /// When.
+    /// When the container exited.
     pub finished_at: SystemTime,
 }
 
-/// A container that was there before this launcher.
+/// A container taken over from a previous daemon.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdoptedContainer {
-    /// Which.
+    /// The container ID.
     pub id: String,
-    /// Its first process.
+    /// PID of the main process.
     pub pid: u32,
-    /// Since when it has run.
+    /// When the container started.
     pub started_at: SystemTime,
-    /// How it ended, when it has.
+    /// The exit status, if it has exited.
     pub exit: Option<Exit>,
-    /// The container that it was added to by [`Launcher::add`]; none for a container.
+    /// For a process started by [`Launcher::exec`], its container's ID. `None` for a container.
     pub parent_container: Option<String>,
 }
 
 /// A container that has started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Started {
-    /// Its first process.
+    /// PID of the main process.
     pub pid: u32,
-    /// When.
+    /// When the process started.
     pub started_at: SystemTime,
 }
 
-/// What a client is connected to.
+/// Which streams a client attaches to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AttachStreams {
-    /// What it writes is the container's input.
+    /// Forward the client's input to stdin.
     pub stdin: bool,
-    /// It gets the output.
+    /// Send stdout to the client.
     pub stdout: bool,
-    /// It gets the errors.
+    /// Send stderr to the client.
     pub stderr: bool,
-    /// It gets them without frames: for what has a terminal.
+    /// Send output without multiplexing headers, as needed for a TTY.
     pub raw: bool,
 }
 
-/// The daemon's end of a process's streams: output comes in frames of Docker's format unless it is to be raw, what is written is
-/// input.
+/// The daemon's end of an attach connection. Reads return output in Docker's multiplexed format, or raw if
+/// requested; writes go to stdin.
 #[derive(Debug)]
 pub struct AttachedSocket {
     /// A stream socket.
     pub socket: OwnedFd,
-    /// The process waits for whoever reads here. Without it an earlier keeper cuts off a reader that takes nothing for 10 seconds.
+    /// Whether a slow reader blocks the process. If false, the keeper is an older one that disconnects a
+    /// reader after 10 seconds without progress.
     pub has_backpressure: bool,
 }
 
-/// Starts containers and looks after them. Dropping it leaves them running, as a crash does.
+/// Starts and manages containers. Dropping it leaves them running, as a crash does.
 #[derive(Debug)]
 pub struct Launcher {
     config: HostConfig,
@@ -160,34 +162,34 @@ pub struct Launcher {
     connection: Mutex<Arc<Connection>>,
     /// The reserved ports of each container.
     ports: Mutex<BTreeMap<String, Vec<Reservation>>>,
-    /// All networks, the engine's own first.
+    /// All networks, the default network first.
     networks: Mutex<Vec<nft::NetworkConfig>>,
     bridges: Bridges,
-    /// Where the containers are in them.
+    /// The containers' network endpoints.
     endpoints: EndpointRegistry,
     published: PublishedPorts,
     guards: Mutex<nft::ForwardingGuards>,
-    /// Sockets of resolvers that nobody has taken yet, by container.
+    /// DNS sockets that the engine has not claimed yet, by container.
     dns_sockets: Mutex<BTreeMap<String, DnsSockets>>,
-    /// The same for those of linked services.
+    /// Sockets of linked services that the engine has not claimed yet, by container.
     services: Mutex<BTreeMap<String, Vec<ServiceSocket>>>,
-    /// Addresses of containers that have ended.
+    /// Addresses recently released by exited containers.
     released_addresses: ReleasedAddresses,
-    /// The keeper is one of an earlier release, which does not wait for slow clients.
+    /// The keeper is from an earlier release that does not wait for slow clients.
     keeper_lacks_backpressure: AtomicBool,
 }
 
-/// A panic elsewhere has left nothing half-done here: every change is one insertion or removal.
+/// Ignores lock poisoning: every update is a single insertion or removal, so the data stays consistent.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Launcher {
-    /// Makes the host ready, and finds the keeper or starts one. `lost` is one whose socket is gone. `on_report` is called by a
-    /// thread of its own; while it does not return nothing more is reported.
+    /// Prepares the host and connects to the keeper, starting one if needed. `lost` is a keeper whose socket
+    /// file was deleted. `on_report` runs on a dedicated thread and blocks further events until it returns.
     ///
     /// # Errors
-    /// What the host lacks or refuses.
+    /// When the host lacks a required feature or a system call fails.
     pub fn open(
         config: HostConfig,
         lost: Option<RunningKeeper>,
@@ -199,7 +201,7 @@ impl Launcher {
         let was_intact = nft::is_intact(&config.table, &networks)?;
         nft::ensure_networks(&config.table, &networks)?;
         if !was_intact {
-            // Somebody may have removed all tables of the host while there was no engine.
+            // The nftables ruleset may have been flushed while no engine was running.
             nft::ForwardingGuards::saved(&config.run_dir).restore()?;
         }
         let guards = nft::ForwardingGuards::find()?;
@@ -211,7 +213,8 @@ impl Launcher {
             .map_err(ExecError::io("starting a thread"))?;
         let mut keeper = KeeperProcess::new(lost);
         let (connection, containers) = keeper.connect(&config, &reports)?;
-        // The first container is to have a way out at once; what else there may be is looked after beside.
+        // Configure firewalld now, so that the first container has outbound access. Other firewall rules are
+        // reconciled in the background.
         if let Err(error) = firewall::add_to_trusted_zone(&networks) {
             tracing::warn!(%error, "the host's firewall may drop packets of containers");
         }
@@ -238,13 +241,13 @@ impl Launcher {
         Ok((launcher, containers.into_iter().map(adopted).collect()))
     }
 
-    /// Whether there was no keeper to be found: nobody knows then how the containers that it may have had have ended.
+    /// Whether no running keeper was found. The exit statuses of any earlier containers are then unknown.
     #[must_use]
     pub fn has_new_keeper(&self) -> bool {
         lock(&self.keeper).is_new()
     }
 
-    /// The connection; a new keeper when the last one has ended.
+    /// Returns the keeper connection, starting a new keeper if the last one has exited.
     fn connection(&self) -> Result<Arc<Connection>, ExecError> {
         let mut connection = lock(&self.connection);
         if connection.is_lost() {
@@ -265,11 +268,11 @@ impl Launcher {
         self.connection()?.request(ask, descriptors)
     }
 
-    /// Carries out a plan. Returns when the command runs. Its network may have been begun before the plan was known; one that
-    /// does not fit is taken away.
+    /// Starts a container and returns once its command is running. `network` may have been created ahead of
+    /// the plan; it is discarded if it does not match.
     ///
     /// # Errors
-    /// The step that failed, by name, and why. What had been done is undone then.
+    /// Names the failed step and its cause. Completed steps are rolled back.
     pub fn start(
         &self,
         plan: &Plan,
@@ -279,10 +282,11 @@ impl Launcher {
         self.start_with_deadline(plan, root, network, None)
     }
 
-    /// The same for a container that the keeper kills at a time of [`crate::keeper::since_boot`], whatever becomes of this process.
+    /// Like [`Launcher::start`], but the keeper kills the container at `deadline`, on the
+    /// [`crate::keeper::since_boot`] clock, even if the daemon dies.
     ///
     /// # Errors
-    /// Also when that time has passed, or the keeper is of a build without deadlines.
+    /// Also fails if the deadline has passed or the keeper is too old to support deadlines.
     pub fn start_with_deadline(
         &self,
         plan: &Plan,
@@ -304,7 +308,7 @@ impl Launcher {
         } = self.prepare_host(plan, network)?;
         self.flush_stale_flows(rollback::addresses(&plan.host));
         let started = self.send_to_keeper(plan, Some(&root), network.as_mut(), deadline);
-        // A stage whose gate stayed shut does not know why.
+        // Prefer the network error: the stage only knows that its interface never became ready.
         let started = wait_for_network(network.as_mut(), plan).and(started);
         drop(network);
         drop(root);
@@ -326,7 +330,7 @@ impl Launcher {
         started
     }
 
-    /// Carries out the host's steps. What somebody has taken away from all containers is made anew then.
+    /// Runs the host steps. If a shared bridge or nftables table was deleted, recreates it and retries.
     fn prepare_host(
         &self,
         plan: &Plan,
@@ -353,11 +357,11 @@ impl Launcher {
         })
     }
 
-    /// Runs another process in a container that runs, by a plan of [`berth_plan::plan_exec`]. It is known by the id of its
-    /// plan, and ends with the container. Returns when the command runs.
+    /// Runs a process in a running container, from a plan by [`berth_plan::plan_exec`]. The process is
+    /// identified by the plan's ID and dies with the container. Returns once the command is running.
     ///
     /// # Errors
-    /// The step that failed, by name, and why; [`ExecError::NotRunning`] without a running container.
+    /// Names the failed step and its cause; [`ExecError::NotRunning`] if the container is not running.
     pub fn exec(&self, plan: &Plan) -> Result<Started, LaunchError> {
         checked_id(&plan.id)?;
         self.send_to_keeper(plan, None, None, None)
@@ -365,11 +369,12 @@ impl Launcher {
 
     fn undo(&self, plan: &Plan, count: usize) {
         if let Err(error) = rollback::undo(&plan.host[..count], &self.published) {
-            tracing::error!(container = plan.id, %error, "the host still holds parts of a container that did not start");
+            tracing::error!(container = plan.id, %error, "cannot release host resources after a failed container start");
         }
     }
 
-    /// The network and user namespaces belong to the container alone after this. Users come with a network only.
+    /// Sends the plan to the keeper. Afterwards only the container holds the network and user namespaces. A
+    /// user namespace is only passed along with a network namespace.
     fn send_to_keeper(
         &self,
         plan: &Plan,
@@ -408,7 +413,7 @@ impl Launcher {
             Ok((Response::Failed(failure), _)) => launch_error(plan, failure),
             Ok(_) => ExecError::Malformed.into(),
             Err(error) => {
-                // It may run by now, or soon; nobody wants it any more.
+                // The container may start despite the error, so kill and discard it.
                 let id = || plan.id.clone();
                 let killed = connection.send(KeeperCommand::Signal {
                     id: id(),
@@ -416,7 +421,7 @@ impl Launcher {
                 });
                 if let Err(error) = killed.and_then(|()| connection.send(KeeperCommand::Forget { id: id() }))
                 {
-                    tracing::debug!(container = plan.id, %error, "a start was not taken back");
+                    tracing::debug!(container = plan.id, %error, "cannot cancel a container start");
                 }
                 error.into()
             }
@@ -425,7 +430,7 @@ impl Launcher {
         Err(failed)
     }
 
-    /// Gives a container of [`Launcher::start_with_deadline`] a later deadline, or none. An earlier one has no effect.
+    /// Extends or clears the kill deadline set by [`Launcher::start_with_deadline`]. An earlier deadline has no effect.
     ///
     /// # Errors
     /// When the keeper cannot be reached.
@@ -437,10 +442,10 @@ impl Launcher {
         connection.send(KeeperCommand::Postpone { id, deadline })
     }
 
-    /// Sends a signal to the container's first process.
+    /// Sends a signal to the container's main process.
     ///
     /// # Errors
-    /// [`ExecError::NotRunning`] when there is none.
+    /// [`ExecError::NotRunning`] if the container is not running.
     pub fn signal(&self, id: &str, signal: i32) -> Result<(), ExecError> {
         let ask = KeeperCommand::Signal {
             id: checked_id(id)?,
@@ -453,19 +458,20 @@ impl Launcher {
         expect_done(&response)
     }
 
-    /// Ends the wait of clients that are attached to a container which is removed.
+    /// Disconnects the clients attached to a container that is being removed.
     ///
     /// # Errors
     /// When the keeper cannot be reached.
     pub fn disconnect_clients(&self, id: &str, has_run: bool) -> Result<(), ExecError> {
-        // An earlier keeper would take the last words of its run from them.
+        // An older keeper would discard output that these clients have not read yet.
         if has_run && self.keeper_lacks_backpressure.load(Ordering::Relaxed) {
             return Ok(());
         }
         self.forget(id)
     }
 
-    /// Drops the record of an exit. For a container that the keeper does not know, ends the wait of attached clients.
+    /// Discards a container's exit record. If the keeper does not know the container, disconnects the clients
+    /// waiting for it.
     ///
     /// # Errors
     /// When the keeper cannot be reached.
@@ -477,7 +483,7 @@ impl Launcher {
     /// Sets the size of a terminal, in characters.
     ///
     /// # Errors
-    /// [`ExecError::NotRunning`], and [`ExecError::NoTerminal`] for what has none.
+    /// [`ExecError::NotRunning`], or [`ExecError::NoTerminal`] if the process has no TTY.
     pub fn resize(&self, id: &str, rows: u16, columns: u16) -> Result<(), ExecError> {
         let ask = KeeperCommand::Resize {
             id: checked_id(id)?,
@@ -497,10 +503,10 @@ impl Launcher {
         }
     }
 
-    /// The streams of a process. One that does not run yet is waited for.
+    /// Attaches to a process's streams. If it is not running yet, the connection waits for it.
     ///
     /// # Errors
-    /// [`ExecError::TooManyClients`] at the keeper's bound.
+    /// [`ExecError::TooManyClients`] at the keeper's client limit.
     pub fn attach(&self, id: &str, attach: AttachStreams) -> Result<AttachedSocket, ExecError> {
         let AttachStreams {
             stdin,
@@ -531,10 +537,10 @@ impl Launcher {
         }
     }
 
-    /// Undoes what the host holds of a container, also when only parts of it were done; whatever still runs is killed.
+    /// Releases a container's host resources, even after a partial setup, and kills any remaining processes.
     ///
     /// # Errors
-    /// The first part that could not be undone; the others have been.
+    /// The first cleanup step that failed; the other steps still run.
     pub fn cleanup(&self, plan: &Plan) -> Result<(), ExecError> {
         self.endpoints.remove(&plan.id);
         drop(lock(&self.ports).remove(&plan.id));
@@ -544,21 +550,21 @@ impl Launcher {
         undone
     }
 
-    /// The quick part of [`Launcher::cleanup`]: everything but the network, which the kernel takes away a little after
-    /// the last process. [`Launcher::disconnect`] has to follow.
+    /// The fast part of [`Launcher::cleanup`]: everything except the network, which the kernel destroys
+    /// shortly after the last process exits. Must be followed by [`Launcher::disconnect`].
     ///
     /// # Errors
-    /// The first part that could not be undone; the others have been.
+    /// The first cleanup step that failed; the other steps still run.
     pub fn release(&self, plan: &Plan) -> Result<(), ExecError> {
         self.endpoints.remove(&plan.id);
         drop(lock(&self.ports).remove(&plan.id));
         rollback::release(&plan.host, &self.published)
     }
 
-    /// Waits until the network of an ended container is gone: its address may be given away then.
+    /// Waits until an exited container's interfaces are gone, so that its addresses can be reused.
     ///
     /// # Errors
-    /// When the kernel refuses to take it away.
+    /// When an interface cannot be deleted.
     pub fn disconnect(&self, plan: &Plan) -> Result<(), ExecError> {
         let disconnected = rollback::disconnect_all(&plan.host);
         self.released_addresses
@@ -566,11 +572,11 @@ impl Launcher {
         disconnected
     }
 
-    /// Lets go of the keeper. With `keep` containers run on, and the next launcher of the same directory adopts them;
-    /// without it whatever still runs is killed, and the keeper ends.
+    /// Disconnects from the keeper. With `keep`, containers keep running and the next launcher for this
+    /// directory adopts them. Otherwise they are killed and the keeper exits.
     ///
     /// # Errors
-    /// When the keeper does not end.
+    /// When the keeper does not exit.
     pub fn shutdown(&self, keep: bool) -> Result<(), ExecError> {
         let connection = Arc::clone(&lock(&self.connection));
         if keep {
@@ -584,10 +590,10 @@ impl Launcher {
         lock(&self.keeper).wait(&self.config)
     }
 
-    /// Removes what [`Launcher::open`] made of the host: bridge, table, cgroups, keeper.
+    /// Removes the bridge, nftables table, cgroups and keeper that [`Launcher::open`] created.
     ///
     /// # Errors
-    /// The first part that could not be removed; the others have been.
+    /// The first removal that failed; the others are still attempted.
     pub fn teardown(&self) -> Result<(), ExecError> {
         let ended = self.shutdown(false);
         lock(&self.ports).clear();
@@ -609,7 +615,7 @@ impl Drop for Launcher {
     }
 }
 
-/// Waits until a network has its interface.
+/// Waits until the container's network interface is attached.
 fn wait_for_network(network: Option<&mut PendingNetwork>, plan: &Plan) -> Result<(), LaunchError> {
     network.map_or(Ok(()), PendingNetwork::finish).map_err(|error| {
         let step = plan.host.iter().find(|step| host::network_of(step).is_some());
@@ -634,7 +640,7 @@ fn expect_done(response: &Response) -> Result<(), ExecError> {
     }
 }
 
-/// The keeper's messages have room for ids of this length only.
+/// Rejects IDs that are too long for the keeper's messages.
 fn checked_id(id: &str) -> Result<String, ExecError> {
     if id.len() > MAX_ID_BYTES {
         return Err(ExecError::NotRunning { id: id.to_owned() });
@@ -661,7 +667,7 @@ fn exit(ended: ExitRecord) -> Exit {
     }
 }
 
-/// The plan as a file in memory: messages have no room for it.
+/// Serialises the plan into a sealed memfd, because it is too large for a message.
 fn plan_memfd(plan: &Plan) -> Result<OwnedFd, ExecError> {
     let write = || -> std::io::Result<OwnedFd> {
         let bytes = serde_json::to_vec(plan)?;

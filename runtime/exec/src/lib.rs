@@ -1,8 +1,8 @@
-//! Carries out start plans: the keeper, the stage, netlink, nftables and cgroups.
+//! Executes container launch plans: the keeper, the stage, netlink, nftables and cgroups.
 
 #![deny(unsafe_code)]
 
-// What the daemon calls.
+// The daemon's API.
 mod apparmor;
 mod confine;
 mod devices;
@@ -16,7 +16,7 @@ mod propagation;
 mod root;
 mod userns;
 
-// Host steps and their reverse.
+// Host setup steps and their rollback.
 mod conntrack;
 mod dns_sockets;
 mod endpoint_registry;
@@ -29,7 +29,7 @@ mod published_ports;
 mod rollback;
 mod service_sockets;
 
-// What travels.
+// IPC between the daemon and the keeper.
 mod channel;
 mod memfd;
 mod protocol;

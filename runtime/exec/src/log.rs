@@ -7,15 +7,15 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 pub(crate) use count::LineCount;
 pub use count::{count_lines, count_newlines, lines_before};
 
-/// Longer lines are cut in pieces of at most this, in bytes, as Docker does.
+/// Longer lines are split into chunks of at most this many bytes, as in Docker.
 const MAX_LINE_BYTES: usize = 16 * 1024;
 
-/// A character of UTF-8 has at most this many bytes after its first.
+/// Maximum continuation bytes in a UTF-8 character.
 const MAX_CONTINUATION: usize = 3;
 
 const SECONDS_PER_DAY: u64 = 86_400;
 
-/// Which of the two outputs.
+/// Stdout or stderr.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Stream {
     Stdout,
@@ -32,7 +32,7 @@ impl Stream {
         }
     }
 
-    /// Its number in frames.
+    /// The stream ID in Docker's multiplexing header.
     fn number(self) -> u8 {
         match self {
             Self::Stdout => 1,
@@ -41,17 +41,17 @@ impl Stream {
     }
 }
 
-/// The frame that attached clients get: its header.
+/// Builds the Docker multiplexing header for attached clients.
 pub(crate) fn frame_header(stream: Stream, length: u32) -> [u8; 8] {
     let [a, b, c, d] = length.to_be_bytes();
     [stream.number(), 0, 0, 0, a, b, c, d]
 }
 
-/// One output, cut into lines.
+/// Splits an output stream into lines.
 #[derive(Debug)]
 pub(crate) struct LineSplitter {
     stream: Stream,
-    /// The beginning of a line, less than [`MAX_LINE_BYTES`].
+    /// An incomplete line, shorter than [`MAX_LINE_BYTES`].
     partial: Vec<u8>,
 }
 
@@ -63,7 +63,7 @@ impl LineSplitter {
         }
     }
 
-    /// Takes output and appends the records of what is complete.
+    /// Consumes output and appends a record to `out` for each complete line.
     pub(crate) fn push(&mut self, mut bytes: &[u8], time: &str, out: &mut Vec<u8>) {
         while !bytes.is_empty() {
             let space = MAX_LINE_BYTES - self.partial.len();
@@ -75,7 +75,7 @@ impl LineSplitter {
             bytes = rest;
             self.partial.extend_from_slice(chunk);
             if complete {
-                // A character that is cut in two would be lost.
+                // Do not split a UTF-8 character across records.
                 let left = self.partial.split_off(utf8_boundary(&self.partial));
                 self.record(time, out);
                 self.partial = left;
@@ -83,7 +83,7 @@ impl LineSplitter {
         }
     }
 
-    /// Appends the record of what is left when the output ends.
+    /// Appends a record for any incomplete line at EOF.
     pub(crate) fn finish(&mut self, time: &str, out: &mut Vec<u8>) {
         if !self.partial.is_empty() {
             self.record(time, out);
@@ -93,7 +93,7 @@ impl LineSplitter {
     fn record(&mut self, time: &str, out: &mut Vec<u8>) {
         let text = String::from_utf8_lossy(&self.partial);
         out.extend_from_slice(b"{\"log\":");
-        // Texts can always be written to memory.
+        // Serialising a string into a `Vec` cannot fail.
         drop(serde_json::to_writer(&mut *out, text.as_ref()));
         out.extend_from_slice(b",\"stream\":\"");
         out.extend_from_slice(self.stream.name().as_bytes());
@@ -104,7 +104,7 @@ impl LineSplitter {
     }
 }
 
-/// Where a cut does not go through a character; the whole length for what is no UTF-8 anyway.
+/// The last offset that does not split a UTF-8 character, or the full length for invalid UTF-8.
 fn utf8_boundary(bytes: &[u8]) -> usize {
     let tail = bytes.iter().rev().take(MAX_CONTINUATION + 1);
     for (back, byte) in tail.enumerate() {
@@ -124,18 +124,18 @@ fn utf8_boundary(bytes: &[u8]) -> usize {
     bytes.len()
 }
 
-/// Nanoseconds since 1970; what is earlier counts as 1970.
+/// Nanoseconds since the Unix epoch; 0 for earlier times.
 pub(crate) fn nanos(time: SystemTime) -> u64 {
     let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// The point in time so many nanoseconds after 1970.
+/// Converts nanoseconds since the Unix epoch to a time.
 pub(crate) fn from_nanos(nanos: u64) -> SystemTime {
     UNIX_EPOCH + Duration::from_nanos(nanos)
 }
 
-/// RFC 3339 in UTC, with as many digits of the second as it takes.
+/// Formats as RFC 3339 in UTC, without trailing zeros in the fractional seconds.
 pub(crate) fn rfc3339(time: SystemTime) -> String {
     let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
     let (seconds, nanos) = (since.as_secs(), since.subsec_nanos());
@@ -150,10 +150,10 @@ pub(crate) fn rfc3339(time: SystemTime) -> String {
     text
 }
 
-/// Year, month and day of a day since 1970. Years begin in March here, so that leap days are at their ends.
+/// Converts days since 1970 to year, month and day. Internally years start in March, so that leap days come last.
 fn date(days: u64) -> (u64, u64, u64) {
     const DAYS_PER_ERA: u64 = 146_097;
-    // From the first of March of the year 0.
+    // Shift the epoch to 1 March of year 0.
     let days = days + 719_468;
     let (era, day) = (days / DAYS_PER_ERA, days % DAYS_PER_ERA);
     let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;

@@ -1,4 +1,4 @@
-//! AppArmor and SELinux: what a process says of its next program, and the labels of files.
+//! AppArmor and SELinux: sets the profile or label for the next exec, and labels files.
 
 use std::ffi::CStr;
 use std::os::fd::{AsFd, OwnedFd};
@@ -10,27 +10,27 @@ use crate::in_root::{InRootPath, SymlinkPolicy};
 use crate::run_step::{open_proc, own_proc_path, write};
 use crate::stage::{PROCFS_MAGIC, Stage};
 
-/// The attribute of a file that holds its label.
+/// The extended attribute that holds a file's SELinux label.
 pub(crate) const SELINUX_XATTR: &CStr = c"security.selinux";
 
-/// One thing that a process says of itself. Only the first place that is there is written to.
+/// A security attribute under `/proc/self/attr`. Only the first of its files that exists is written.
 #[derive(Debug)]
 pub(crate) struct LsmAttribute {
-    /// Behind the directory of the process.
+    /// Candidate files in the process's procfs directory.
     files: &'static [AttributeFile],
     value: Vec<u8>,
-    /// A kernel without any of the places is fine.
+    /// Succeed even if the kernel has none of the files.
     optional: bool,
 }
 
-/// A file of a process, as it is named in any procfs and in the host's.
+/// An attribute file's path, both relative to `/proc/PID` and in the host's procfs.
 #[derive(Debug)]
 struct AttributeFile {
     suffix: &'static [u8],
     host: &'static CStr,
 }
 
-/// AppArmor has a directory of its own since Linux 5.8; before, and still, whichever module is the first has the other.
+/// AppArmor has its own directory since Linux 5.8. The older `attr/exec` belongs to the first security module.
 const APPARMOR_EXEC_FILES: [AttributeFile; 2] = [
     AttributeFile {
         suffix: b"/attr/apparmor/exec",
@@ -50,7 +50,7 @@ const KEYCREATE_FILE: AttributeFile = AttributeFile {
 };
 
 impl LsmAttribute {
-    /// The next program runs under this profile.
+    /// Sets the AppArmor profile for the next exec.
     pub(crate) fn profile(name: &str) -> Self {
         Self {
             files: &APPARMOR_EXEC_FILES,
@@ -59,7 +59,7 @@ impl LsmAttribute {
         }
     }
 
-    /// The next program has this label, and until then keyrings that are made.
+    /// Sets the SELinux label for the next exec, and for keyrings created until then.
     pub(crate) fn label(label: &str) -> [Self; 2] {
         let attribute = |files, optional| Self {
             files,
@@ -73,7 +73,7 @@ impl LsmAttribute {
         for candidate in self.files {
             match candidate.open(stage) {
                 Err(Errno::NOENT) => {}
-                // A second part would be another value.
+                // Use a single write: a second one would set a new value.
                 file => return write(file?.as_fd(), &self.value),
             }
         }
@@ -86,7 +86,7 @@ impl LsmAttribute {
 }
 
 impl AttributeFile {
-    /// The process can write to nobody's but its own.
+    /// Opens the calling process's attribute file; a process can only write its own.
     fn open(&self, stage: &mut Stage<'_>) -> Result<OwnedFd, Errno> {
         if !stage.sees_host_fs {
             let mut path = [0; crate::run_step::PROC_PATH_BYTES];
@@ -109,7 +109,7 @@ pub(crate) fn label_directory(path: &InRootPath, label: &CStr, stage: &Stage<'_>
         SymlinkPolicy::Reject,
     )?;
     match rustix::fs::fsetxattr(&directory, SELINUX_XATTR, label.to_bytes(), XattrFlags::empty()) {
-        // A file system that knows no labels.
+        // The file system does not support labels.
         Err(Errno::OPNOTSUPP) => Ok(()),
         result => result,
     }

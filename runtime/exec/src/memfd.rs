@@ -1,4 +1,4 @@
-//! Files in memory that nobody can change any more.
+//! Sealed (immutable) memfd files.
 
 use std::fs::File;
 use std::io;
@@ -8,21 +8,21 @@ use std::time::{Duration, Instant};
 use rustix::fs::{SealFlags, fcntl_add_seals};
 use rustix::io::Errno;
 
-/// How long a file may be busy on an old kernel, and the pause between two tries.
+/// How long, and how often, to retry sealing on `EBUSY` on old kernels.
 const SEAL_TIMEOUT: Duration = Duration::from_secs(5);
 const SEAL_RETRY_INTERVAL: Duration = Duration::from_millis(2);
 
-/// What holds whatever is to come.
+/// Seals that are always applied, alongside either write seal.
 const BASE_SEALS: SealFlags = SealFlags::SHRINK.union(SealFlags::GROW).union(SealFlags::SEAL);
 
-/// Seals a file that is mapped nowhere.
+/// Seals a memfd that has no memory mappings.
 ///
-/// The seal of writes to come is as good as that of writes then, and the kernel gives it at once. For the other it first
-/// has all processors give back their hold on pages, and says that the file is busy while its own work on memory holds one:
-/// on a busy machine that may be always.
+/// Without mappings, `F_SEAL_FUTURE_WRITE` is as strong as `F_SEAL_WRITE` and applies immediately.
+/// `F_SEAL_WRITE` first drains page references on all CPUs, and fails with `EBUSY` while the kernel holds
+/// one, which on a busy machine may be always.
 pub(crate) fn seal(file: &File) -> io::Result<()> {
     match fcntl_add_seals(file, BASE_SEALS | SealFlags::FUTURE_WRITE) {
-        // Kernels before 5.1 do not know it.
+        // Kernels before 5.1 lack `F_SEAL_FUTURE_WRITE`.
         Err(Errno::INVAL) => seal_writes(file),
         sealed => Ok(sealed?),
     }

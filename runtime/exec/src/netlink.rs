@@ -1,4 +1,4 @@
-//! The host's bridge, and the network namespaces of containers: made by netlink messages, without any other program.
+//! Sets up bridges and container network namespaces through netlink, without external programs.
 
 mod carrier;
 mod conntrack;
@@ -39,16 +39,16 @@ pub(crate) use topology::{LinkSnapshot, PortState};
 /// The kernel's limit for the name of an interface, in bytes.
 const INTERFACE_NAME_LIMIT: usize = 15;
 
-/// The longest prefix that leaves room for a gateway and one container.
+/// The longest prefix that leaves addresses for a gateway and one container.
 const MAX_PREFIX_LEN: u8 = 30;
 
-/// The longest packet where nothing says otherwise.
+/// The default MTU.
 const ETHERNET_MTU: u32 = 1500;
 
-/// The shortest prefix that is taken for a private network and not a mistake.
+/// Shorter prefixes are assumed to be a mistake.
 const MIN_PREFIX_LEN: u8 = 8;
 
-/// What a published port speaks.
+/// The transport protocol of a published port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Protocol {
     /// TCP
@@ -66,16 +66,16 @@ impl fmt::Display for Protocol {
     }
 }
 
-/// The bridge of an engine.
+/// Configuration of a bridge.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BridgeConfig {
-    /// The interface, at most 15 bytes.
+    /// The interface name, at most 15 bytes.
     pub name: String,
     /// The bridge's own address: the gateway of its containers.
     pub address: Ipv4Addr,
     /// The length of the subnet's prefix, in bits.
     pub prefix_len: u8,
-    /// The longest packet in bytes; that of the host's way out unless given.
+    /// The MTU; defaults to that of the host's default route interface.
     pub mtu: Option<u32>,
 }
 
@@ -115,7 +115,7 @@ pub(crate) fn masked(address: Ipv4Addr, prefix_len: u8) -> Ipv4Addr {
     Ipv4Addr::from(u32::from(address) & mask(prefix_len))
 }
 
-/// Names become parts of paths below `/proc/sys`.
+/// Validates an interface name, which is used in paths under `/proc/sys`.
 pub(crate) fn check_interface(name: &str) -> Result<(), NetworkError> {
     check_name("interface", name, INTERFACE_NAME_LIMIT)
 }
@@ -133,23 +133,23 @@ pub(crate) fn check_name(kind: &'static str, name: &str, limit: usize) -> Result
     }
 }
 
-/// Makes sure that the bridge is there, has its address and is up. Says whether it was made.
+/// Ensures that the bridge exists, has its address and is up. Returns whether it was created.
 ///
 /// # Errors
-/// When the name belongs to something else, the bridge has another address, another interface has addresses of the
-/// subnet, or the kernel refuses; a bridge that was made is gone again then.
+/// When the name belongs to another interface type, the bridge has a different address, the subnet overlaps
+/// another interface's, or a netlink request fails. A newly created bridge is then removed.
 pub fn ensure_bridge(bridge: &BridgeConfig) -> Result<bool, NetworkError> {
     ensure_bridge_cached(bridge, &mut HostSubnets::default())
 }
 
-/// The same with what is known of the host already.
+/// Like [`ensure_bridge`], using cached host subnets.
 pub(crate) fn ensure_bridge_cached(
     bridge: &BridgeConfig,
     subnets: &mut HostSubnets,
 ) -> Result<bool, NetworkError> {
     bridge.check()?;
     let name = &bridge.name;
-    let failed = || NetworkError::kernel(format!("making the bridge {name:?}"));
+    let failed = || NetworkError::kernel(format!("creating the bridge {name:?}"));
     let mut socket = Socket::open(Family::Route).map_err(failed())?;
     let found = route::link(&mut socket, name).map_err(failed())?;
     if found.as_ref().is_some_and(|link| link.kind != "bridge") {
@@ -170,7 +170,7 @@ pub(crate) fn ensure_bridge_cached(
         found.as_ref().is_none_or(|link| is_ours(link, bridge)),
     );
     if ready.is_err() && found.is_none() {
-        // What made it fail is worth telling, not that it could not be undone.
+        // Report the original error, not a failure to clean up.
         drop(route::delete(&mut socket, index));
     }
     ready.map(|()| found.is_none())
@@ -183,12 +183,13 @@ fn set_bridge_up(
     ours: bool,
 ) -> Result<(), NetworkError> {
     let name = &bridge.name;
-    let failed = || NetworkError::kernel(format!("making the bridge {name:?}"));
+    let failed = || NetworkError::kernel(format!("creating the bridge {name:?}"));
     if ours {
-        // Before it is up: else it takes an IPv6 address of its own and listens to router advertisements.
+        // Disable IPv6 before the bridge is up, or it autoconfigures an address and accepts router advertisements.
         sysctl::set_if_exists(&format!("net/ipv6/conf/{name}/disable_ipv6"), "1")?;
     }
-    // Connections from 127.0.0.1 to a published port are routed to the bridge; the table drops what would abuse it.
+    // Allow routing from 127.0.0.1 to published ports on the bridge. The nftables table drops packets that
+    // would abuse this.
     sysctl::set(&format!("net/ipv4/conf/{name}/route_localnet"), "1")?;
     if ours {
         let mtu = match bridge.mtu {
@@ -201,11 +202,11 @@ fn set_bridge_up(
     route::set_up(socket, index).map_err(failed())
 }
 
-/// The longest packet of the interface that the default route leads to: one that a container sends must fit through there,
-/// and in clouds and VPNs that is less than Ethernet takes.
+/// The MTU of the default route's interface. Container packets must fit it, and in clouds and VPNs it is
+/// below Ethernet's 1500.
 fn default_route_mtu(socket: &mut Socket) -> io::Result<u32> {
     let mut routes = String::new();
-    // The kernel lists routes by rising destination, and takes long to print hundreds: the default routes come first.
+    // Stop early: routes are sorted by destination, so default routes come first, and printing hundreds is slow.
     for line in BufReader::new(File::open("/proc/thread-self/net/route")?).lines() {
         let line = line?;
         if !routes.is_empty() && line.split_whitespace().nth(1) != Some("00000000") {
@@ -219,7 +220,8 @@ fn default_route_mtu(socket: &mut Socket) -> io::Result<u32> {
     Ok(route::link(socket, name)?.map_or(ETHERNET_MTU, |link| link.mtu))
 }
 
-/// The interface of the default route that counts, in the kernel's list: `Iface Destination Gateway Flags RefCnt Use Metric …`.
+/// The interface of the lowest-metric default route in `/proc/net/route`: `Iface Destination Gateway Flags
+/// RefCnt Use Metric …`.
 fn default_route_interface(routes: &str) -> Option<&str> {
     let defaults = routes.lines().skip(1).filter_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
@@ -229,13 +231,13 @@ fn default_route_interface(routes: &str) -> Option<&str> {
     defaults.min_by_key(|(metric, _)| *metric).map(|(_, name)| name)
 }
 
-/// The hardware address says that it was made for this network: the kernel keeps that mark through every crash. A bridge
-/// of somebody else's has an address by chance, or that of one of its ports.
+/// Whether Berth created the bridge, judged by its derived MAC address, a marker that survives crashes. Other
+/// bridges have a random MAC or that of a port.
 fn is_ours(link: &Link, bridge: &BridgeConfig) -> bool {
     link.mac == bridge_mac(bridge.address)
 }
 
-/// A bridge without an address of its own takes the lowest one of its ports, which come and go.
+/// Derives a fixed MAC address. Otherwise the bridge uses its lowest port MAC, which changes as ports come and go.
 fn bridge_mac(address: Ipv4Addr) -> [u8; 6] {
     let [a, b, c, d] = address.octets();
     [0x02, 0x42, a, b, c, d]
@@ -271,11 +273,11 @@ fn check_addresses(
     Ok(())
 }
 
-/// Removes the bridge; one that is not there is no error. One that somebody else made stays, and loses only the addresses
-/// that it was given here.
+/// Removes the bridge if it exists. An externally created bridge is kept and only loses the addresses that
+/// Berth assigned.
 ///
 /// # Errors
-/// When the name belongs to something else, or the kernel refuses.
+/// When the interface is not a bridge, or a netlink request fails.
 pub fn remove_bridge(bridge: &BridgeConfig, ipv6: Option<(Ipv6Addr, u8)>) -> Result<(), NetworkError> {
     let name = &bridge.name;
     let Some((mut socket, link)) = find(name, "bridge")? else {
@@ -284,7 +286,7 @@ pub fn remove_bridge(bridge: &BridgeConfig, ipv6: Option<(Ipv6Addr, u8)>) -> Res
     if is_ours(&link, bridge) {
         return delete(&mut socket, &link);
     }
-    let failed = || NetworkError::kernel(format!("taking its addresses from the bridge {name:?}"));
+    let failed = || NetworkError::kernel(format!("removing addresses from the bridge {name:?}"));
     sysctl::set_if_exists(&format!("net/ipv4/conf/{name}/route_localnet"), "0")?;
     let own = (IpAddr::V4(bridge.address), bridge.prefix_len);
     let ipv6 = ipv6.map(|(address, prefix_len)| (IpAddr::V6(address), prefix_len));
@@ -294,11 +296,11 @@ pub fn remove_bridge(bridge: &BridgeConfig, ipv6: Option<(Ipv6Addr, u8)>) -> Res
     Ok(())
 }
 
-/// Removes the host's end of a container's pair, and so both; one that is not there is no error. The end of the
-/// namespace does the same: this is for a pair that must be gone now.
+/// Deletes a container's veth pair by its host end, if it exists. Destroying the namespace does the same, but
+/// asynchronously.
 ///
 /// # Errors
-/// When the name belongs to something else, or the kernel refuses.
+/// When the interface is not a veth, or a netlink request fails.
 pub fn disconnect(host_interface: &str) -> Result<(), NetworkError> {
     remove(host_interface, "veth")
 }
@@ -320,7 +322,7 @@ fn delete(socket: &mut Socket, link: &Link) -> Result<(), NetworkError> {
     }
 }
 
-/// An interface that is to be of this kind, and the socket to say something about it.
+/// Looks up an interface and checks its type. Also returns the netlink socket for further requests.
 fn find(name: &str, kind: &'static str) -> Result<Option<(Socket, Link)>, NetworkError> {
     check_interface(name)?;
     let failed = || NetworkError::kernel(format!("removing the interface {name:?}"));
@@ -349,14 +351,15 @@ fn link_by_name(socket: &mut Socket, name: &str) -> Result<Link, NetworkError> {
     })
 }
 
-/// From here a bridge asks which of its ports has an address, as Docker's bridges do. The link-local address that the kernel
-/// makes is ready up to three seconds after the first container; until then nothing from outside of the host reaches one.
+/// The bridge's source address for neighbour discovery, as in Docker. The kernel's own link-local address
+/// takes up to three seconds after the first container starts, during which containers would be unreachable
+/// from other hosts.
 const BRIDGE_LINK_LOCAL: std::net::Ipv6Addr = std::net::Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
 
-/// Gives a bridge an IPv6 address too: the gateway of its containers. What passes through the host is not changed.
+/// Assigns the containers' IPv6 gateway address to a bridge. Does not change the host's forwarding settings.
 ///
 /// # Errors
-/// When the kernel has no IPv6, or refuses.
+/// When the kernel lacks IPv6 or a netlink request fails.
 pub fn add_ipv6(bridge: &str, address: std::net::Ipv6Addr, prefix_len: u8) -> Result<(), NetworkError> {
     check_interface(bridge)?;
     let failed = || NetworkError::kernel(format!("giving the bridge {bridge:?} the address {address}"));
@@ -368,22 +371,22 @@ pub fn add_ipv6(bridge: &str, address: std::net::Ipv6Addr, prefix_len: u8) -> Re
     route6::add_address(&mut socket, index, address, prefix_len).map_err(failed())
 }
 
-/// Makes a network namespace with `lo` and an interface that is a port of the bridge with its address and the
-/// default route.
+/// Creates a network namespace with `lo` and a veth attached to the bridge, with its address and default route.
 ///
 /// # Errors
-/// When the bridge is not there or the kernel refuses; nothing is left behind then.
+/// When the bridge does not exist or a system call fails; nothing is left behind.
 pub fn connect(endpoint: &Endpoint) -> Result<OwnedFd, NetworkError> {
     container_netns::on_temporary_thread(|| set_up_namespace(Some(endpoint), None, |_| ()))
 }
 
-/// Bridged packets pass the translation too: one that returns to its sender leaves by the port it came from.
+/// Whether bridged packets go through netfilter NAT. Ports then need hairpin mode, so that a packet can
+/// return to its sender.
 fn bridge_netfilter_enabled() -> Result<bool, NetworkError> {
     Ok(sysctl::get("net/bridge/bridge-nf-call-iptables")?.as_deref() == Some("1"))
 }
 
-/// The pair of the container's last run may still be there: the kernel takes namespaces down in the background. Tells
-/// the indices as [`route::add_veth_pair`].
+/// Creates the veth pair, replacing a stale one from the container's last run, since the kernel destroys
+/// namespaces asynchronously. Returns indices like [`route::add_veth_pair`].
 fn add_port(
     host: &mut Socket,
     endpoint: &Endpoint,
@@ -393,10 +396,10 @@ fn add_port(
     let name = &endpoint.host_interface;
     let peer = &endpoint.interface;
     let mut add = || route::add_veth_pair(host, name, bridge, peer, endpoint.mac, namespace);
-    let failed = || NetworkError::kernel(format!("making the interface {name:?}"));
+    let failed = || NetworkError::kernel(format!("creating the interface {name:?}"));
     match add() {
         Err(error) if error.raw_os_error() == Some(libc::EEXIST) => {
-            // The host's socket asks, the calling thread is in the new namespace already.
+            // Use the host's netlink socket: this thread is already in the new namespace.
             let stale = route::link(host, name).map_err(failed())?;
             match stale {
                 Some(link) if link.kind == "veth" => {
@@ -415,12 +418,12 @@ fn add_port(
     }
 }
 
-/// Makes a network namespace, or takes one that is new, with `lo` and, with an endpoint, an interface that is a port of its
-/// bridge with its address and the default route. The calling thread stays in it, so it must be one that ends then: no other
-/// thread of the process ever leaves the host's. `lend` gets the namespace as soon as it has `lo`.
+/// Sets up a network namespace (`new`, or a fresh one) with `lo` and, given an endpoint, a veth attached to
+/// the bridge with its address and default route. The calling thread stays in the namespace, so it must exit
+/// afterwards. `on_ready` receives the namespace as soon as `lo` is up.
 ///
 /// # Errors
-/// When the bridge is not there or the kernel refuses; nothing is left behind then.
+/// When the bridge does not exist or a system call fails; nothing is left behind.
 pub(crate) fn set_up_namespace(
     endpoint: Option<&Endpoint>,
     new: Option<OwnedFd>,
@@ -443,9 +446,9 @@ pub(crate) fn set_up_namespace(
     Ok(namespace)
 }
 
-/// Makes a network namespace; the calling thread is in it afterwards.
+/// Creates a network namespace and moves the calling thread into it.
 fn create_namespace() -> Result<OwnedFd, NetworkError> {
-    let failed = || NetworkError::kernel("making a network namespace");
+    let failed = || NetworkError::kernel("creating a network namespace");
     unshare(CloneFlags::CLONE_NEWNET).map_err(|errno| failed()(errno.into()))?;
     Ok(File::open("/proc/thread-self/ns/net").map_err(failed())?.into())
 }
@@ -455,12 +458,12 @@ fn enter(namespace: &OwnedFd) -> Result<(), NetworkError> {
     setns(namespace.as_fd(), CloneFlags::CLONE_NEWNET).map_err(|errno| failed(errno.into()))
 }
 
-/// Makes the new namespace of the calling thread one without IPv6, and brings up its loopback interface.
+/// Disables IPv6 and brings up `lo` in the calling thread's new namespace.
 fn init_namespace() -> Result<(), NetworkError> {
     let failed = || NetworkError::kernel("bringing up the loopback interface");
     let mut inside = Socket::open(Family::Route).map_err(failed())?;
     let _guard = container_netns::lock_config();
-    // For the interfaces that are there and those that come: the kernel changes `default` with it.
+    // Covers current and future interfaces: writing `all` also changes `default`.
     Sysctls::for_new_namespace().write_if_exists("net/ipv6/conf/all/disable_ipv6", "1")?;
     route::set_up(&mut inside, route::LOOPBACK).map_err(failed())
 }

@@ -1,5 +1,5 @@
-//! The engine's nftables table: address translation and the rules that keep it safe. Containers, and as a rule networks, only add
-//! elements.
+//! The engine's nftables table: NAT and isolation rules. Containers, and usually networks, only add set or
+//! map elements.
 
 mod expression;
 mod forwarding;
@@ -23,7 +23,7 @@ use crate::netlink::{
     BridgeConfig, NetworkError, Protocol, Socket, check_interface, check_name, flush_udp_flows,
 };
 
-/// Names of tables may be longer; this is enough to tell engines apart.
+/// The kernel allows longer table names, but this is enough to distinguish engines.
 const TABLE_NAME_LIMIT: usize = 64;
 
 const RAW: Hook = hook("filter", 0, -300);
@@ -40,30 +40,30 @@ const fn hook(kind: &'static str, number: u32, priority: i32) -> Hook {
     }
 }
 
-/// Makes sure that the table `inet TABLE` serves this bridge, and that the host forwards. Ports that are published
-/// stay so.
+/// Ensures that the table `inet TABLE` has rules for this bridge and that IP forwarding is on. Published
+/// ports are kept.
 ///
 /// # Errors
-/// When a table of that name is not one of berth's, or the kernel refuses.
+/// When a table of that name was not created by Berth, or a netlink request fails.
 pub fn ensure_table(table: &str, bridge: &BridgeConfig) -> Result<(), NetworkError> {
     ensure_networks(table, &[NetworkConfig::new(bridge.clone())])
 }
 
-/// A bridge, and what its containers may do.
+/// A bridge network and its traffic policy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NetworkConfig {
     /// The bridge.
     pub bridge: BridgeConfig,
-    /// Nothing goes out of the network or comes in.
+    /// Block all traffic into and out of the network.
     pub internal: bool,
-    /// What goes out has an address of the host.
+    /// Masquerade outbound traffic with the host's address.
     pub masquerade: bool,
     /// The bridge's IPv6 address and the length of its prefix, in bits.
     pub ipv6: Option<(std::net::Ipv6Addr, u8)>,
 }
 
 impl NetworkConfig {
-    /// An ordinary network.
+    /// A masqueraded IPv4 network with external access.
     #[must_use]
     pub fn new(bridge: BridgeConfig) -> Self {
         Self {
@@ -75,10 +75,10 @@ impl NetworkConfig {
     }
 }
 
-/// The same for several networks: those that are not among them are served no more.
+/// Like [`ensure_table`], for several networks. Rules for any other networks are removed.
 ///
 /// # Errors
-/// When a table of that name is not one of berth's, or the kernel refuses.
+/// When a table of that name was not created by Berth, or a netlink request fails.
 pub fn ensure_networks(table: &str, networks: &[NetworkConfig]) -> Result<(), NetworkError> {
     check_name("nftables table", table, TABLE_NAME_LIMIT)?;
     for network in networks {
@@ -104,7 +104,7 @@ pub fn ensure_networks(table: &str, networks: &[NetworkConfig]) -> Result<(), Ne
     transaction
         .commit(&mut socket)
         .map_err(NetworkError::kernel(format!(
-            "making the nftables table {table:?}"
+            "creating the nftables table {table:?}"
         )))?;
     forwarding::enable(&mut socket, &forwarding::IPV4)?;
     if rules::has_ipv6(networks) {
@@ -113,10 +113,10 @@ pub fn ensure_networks(table: &str, networks: &[NetworkConfig]) -> Result<(), Ne
     Ok(())
 }
 
-/// Serves one more network, the last of these. Only a length of subnet that no other has needs new rules.
+/// Adds the last of `networks` to the table. Rules are rebuilt only if its prefix length is new.
 ///
 /// # Errors
-/// When the kernel refuses.
+/// When a netlink request fails.
 pub(crate) fn add_network(table: &str, networks: &[NetworkConfig]) -> Result<(), NetworkError> {
     let (before, new) = networks.split_at(networks.len().saturating_sub(1));
     let is_known = |prefix| {
@@ -136,14 +136,14 @@ pub(crate) fn add_network(table: &str, networks: &[NetworkConfig]) -> Result<(),
         transaction.add_keys(set, keys);
     }
     if let Err(error) = transaction.commit(&mut socket) {
-        tracing::debug!(%error, "the table is made anew");
+        tracing::debug!(%error, "rebuilding the nftables table");
         return ensure_networks(table, networks);
     }
     forwarding::enable(&mut socket, &forwarding::IPV4)
 }
 
-/// Whether the table has the elements of these networks, and as many rules as they need: somebody may have emptied it, or all
-/// tables of the host. More rules are their owner's.
+/// Whether the table still has these networks' elements and at least the expected number of rules; it may
+/// have been flushed. Extra rules are assumed to be the administrator's.
 pub(crate) fn is_intact(table: &str, networks: &[NetworkConfig]) -> Result<bool, NetworkError> {
     let failed = || NetworkError::kernel(format!("reading the rules of nftables table {table:?}"));
     let mut socket = open()?;
@@ -166,18 +166,18 @@ pub(crate) fn is_intact(table: &str, networks: &[NetworkConfig]) -> Result<bool,
     Ok(true)
 }
 
-/// Whether the host has a table in which `iptables` filters packets.
+/// Whether the iptables `filter` table exists.
 pub(crate) fn has_filter(family: u8) -> Result<bool, NetworkError> {
     transaction::has_filter(&mut open()?, family)
         .map_err(NetworkError::kernel("looking up the table of iptables"))
 }
 
-/// The rules of a table, which may be anybody's.
+/// The raw rules of any nftables table, including other programs'.
 #[derive(Debug)]
 pub(crate) struct TableRules(Vec<Vec<u8>>);
 
 impl TableRules {
-    /// None without such a table.
+    /// Returns `None` if the table does not exist.
     pub(crate) fn read(table: &str) -> Result<Option<Self>, NetworkError> {
         let rules = transaction::rules(&mut open()?, table).map_err(NetworkError::kernel(format!(
             "reading the rules of nftables table {table:?}"
@@ -185,18 +185,18 @@ impl TableRules {
         Ok(rules.map(Self))
     }
 
-    /// Whether one of them names an interface.
+    /// Whether any rule mentions the interface.
     pub(crate) fn mentions(&self, interface: &str) -> bool {
-        // A rule compares with the whole name, so there is an end to it.
+        // Include the terminating NUL, so that only the whole name matches.
         let wanted = [interface.as_bytes(), b"\0"].concat();
         let mut rules = self.0.iter();
         rules.any(|rule| rule.windows(wanted.len()).any(|part| part == wanted))
     }
 }
 
-/// A number that changes with every change of the host's rules.
+/// The ruleset generation ID, which changes with every nftables update.
 pub(crate) fn generation() -> Result<Option<u32>, NetworkError> {
-    transaction::generation(&mut open()?).map_err(NetworkError::kernel("looking for changed rules"))
+    transaction::generation(&mut open()?).map_err(NetworkError::kernel("reading the nftables generation"))
 }
 
 fn reject_foreign_table(socket: &mut Socket, table: &str) -> Result<TableOwner, NetworkError> {
@@ -211,10 +211,10 @@ fn reject_foreign_table(socket: &mut Socket, table: &str) -> Result<TableOwner, 
     }
 }
 
-/// Removes the table with all published ports. A table that is not there is no error, and forwarding stays on.
+/// Removes the table, if it exists, with all published ports. IP forwarding stays on.
 ///
 /// # Errors
-/// When the table is not one of berth's, or the kernel refuses.
+/// When the table was not created by Berth, or a netlink request fails.
 pub fn remove_table(table: &str) -> Result<(), NetworkError> {
     check_name("nftables table", table, TABLE_NAME_LIMIT)?;
     let mut socket = open()?;
@@ -233,18 +233,18 @@ pub fn remove_table(table: &str) -> Result<(), NetworkError> {
     Ok(())
 }
 
-/// Ports of one transaction: the kernel takes no longer message at once.
+/// Maximum ports per transaction, to stay within the netlink message size limit.
 const MAX_PORTS_PER_BATCH: usize = 2048;
 
-/// Publishes ports, all or none. One that is published as asked for already is left alone.
+/// Publishes all the ports or none. Identical existing mappings are kept.
 ///
 /// # Errors
-/// [`NetworkError::PortTaken`] when the port of the host leads to another container.
+/// [`NetworkError::PortTaken`] if a host port is mapped to another container.
 pub fn publish(table: &str, ports: &[PortForward]) -> Result<(), NetworkError> {
     for (number, batch) in ports.chunks(MAX_PORTS_PER_BATCH).enumerate() {
         if let Err(error) = publish_batch(table, batch) {
             if let Err(error) = unpublish(table, &ports[..number * MAX_PORTS_PER_BATCH]) {
-                tracing::error!(%error, "ports that came to nothing are still published");
+                tracing::error!(%error, "cannot roll back partly published ports");
             }
             return Err(error);
         }
@@ -255,8 +255,8 @@ pub fn publish(table: &str, ports: &[PortForward]) -> Result<(), NetworkError> {
             .filter(|port| port.protocol == Protocol::Udp && port.host_address.is_ipv6() == ipv6);
         let udp_ports = udp_ports.map(|port| port.host_port).collect();
         if let Err(error) = flush_udp_flows(&udp_ports, ipv6) {
-            // A kernel that tracks nothing has nothing to forget.
-            tracing::debug!(%error, "old flows to a published port");
+            // Harmless if the kernel has no connection tracking.
+            tracing::debug!(%error, "cannot flush the conntrack entries of a published port");
         }
     }
     Ok(())
@@ -291,7 +291,7 @@ fn publish_batch(table: &str, ports: &[PortForward]) -> Result<(), NetworkError>
     ))(error))
 }
 
-/// What only one container can have.
+/// The host side of a port mapping, which must be unique.
 fn host_binding(port: &PortForward) -> (Protocol, IpAddr, u16) {
     (port.protocol, port.host_address, port.host_port)
 }
@@ -306,10 +306,10 @@ fn elements_for_map<'a>(
         .collect()
 }
 
-/// Takes ports back; what is not published, or leads to another container now, is left alone.
+/// Unpublishes ports. Skips those that are not published or now map to another container.
 ///
 /// # Errors
-/// When the kernel refuses.
+/// When a netlink request fails.
 pub fn unpublish(table: &str, ports: &[PortForward]) -> Result<(), NetworkError> {
     if ports.is_empty() {
         return Ok(());
@@ -330,16 +330,16 @@ pub fn unpublish(table: &str, ports: &[PortForward]) -> Result<(), NetworkError>
         transaction
             .commit(&mut socket)
             .map_err(NetworkError::kernel(format!(
-                "taking back ports in the nftables table {table:?}"
+                "unpublishing ports in the nftables table {table:?}"
             )))?;
     }
     Ok(())
 }
 
-/// All published ports of the table, in order; none when there is no table.
+/// Lists the table's published ports, sorted. Empty if the table does not exist.
 ///
 /// # Errors
-/// When the kernel refuses.
+/// When a netlink request fails.
 pub fn list_published(table: &str) -> Result<Vec<PortForward>, NetworkError> {
     list(&mut open()?, table, &MAPS)
 }
@@ -365,17 +365,17 @@ fn list(
     Ok(found)
 }
 
-/// Takes back every port of the container with these addresses, also those that nobody remembers.
+/// Unpublishes all ports mapped to these container addresses, including untracked ones.
 ///
 /// # Errors
-/// When the kernel refuses.
+/// When a netlink request fails.
 pub fn unpublish_addresses(table: &str, addresses: &[IpAddr]) -> Result<(), NetworkError> {
     let mut ports = list_published(table)?;
     ports.retain(|port| addresses.contains(&port.address));
     unpublish(table, &ports)
 }
 
-/// Makes a table as somebody else would.
+/// Creates a table without Berth's marker.
 #[cfg(test)]
 pub(crate) fn create_foreign_table(table: &str) -> io::Result<()> {
     let mut transaction = Transaction::new(table);

@@ -1,5 +1,5 @@
-//! How a process goes on as another one, among processes that are there already. Some of them may trace it from its first
-//! moment: what takes rights has been done, and the rest of it takes none.
+//! Forks the stage into an existing PID namespace. Processes there may ptrace the child immediately, so all
+//! privileged setup happens before the fork.
 
 use std::os::fd::OwnedFd;
 
@@ -11,33 +11,34 @@ use crate::protocol::{READY, encode_entered};
 use crate::stage::REPORT_FD;
 use crate::sys::{self, Forked, Namespaces};
 
-/// The number of processes of a user.
+/// The resource limit on a user's process count.
 const RLIMIT_NPROC: u32 = 6;
 
-/// What is still to be done by the new process, and at the fork.
+/// Setup that is deferred until the fork into the PID namespace.
 #[derive(Debug, Default)]
 pub(crate) struct PidNamespaceFork {
-    /// A pipe by which the new process hears that the keeper knows of it.
+    /// Signals the child that its PID has been reported to the keeper.
     ready_pipe: Option<(OwnedFd, OwnedFd)>,
-    /// The standard input is to be its controlling terminal.
+    /// Make stdin the child's controlling terminal.
     terminal: bool,
-    /// How many processes its user may have; for a moment there is one more.
+    /// `RLIMIT_NPROC`, applied after the fork, which briefly needs one extra process.
     nproc_limit: Option<(u64, u64)>,
 }
 
 impl PidNamespaceFork {
-    /// Opens what the fork takes. Afterwards a filter need not let more through than the fork itself.
+    /// Creates the pipe in advance, so that the seccomp filter only has to allow the fork itself.
     pub(crate) fn prepare(&mut self) -> Result<(), Errno> {
         self.ready_pipe = Some(pipe_with(PipeFlags::CLOEXEC)?);
         Ok(())
     }
 
-    /// A terminal belongs to a session, which begins with the new process.
+    /// Defers setting the controlling terminal until the child has its own session.
     pub(crate) fn defer_terminal(&mut self) {
         self.terminal = true;
     }
 
-    /// Sets a limit, all but the one that would be in the way. A higher one takes a right: that is done at once.
+    /// Sets a resource limit. Lowering `RLIMIT_NPROC` is deferred because it could block the fork; raising it
+    /// needs a capability and is done now.
     pub(crate) fn limit(&mut self, resource: u32, soft: u64, hard: u64) -> Result<(), Errno> {
         if resource != RLIMIT_NPROC {
             return sys::set_limit(resource, soft, hard);
@@ -48,13 +49,13 @@ impl PidNamespaceFork {
         sys::set_limit(resource, enough, enough)
     }
 
-    /// Comes back in the new process, with these namespaces of its own; this one ends.
+    /// Forks with these new namespaces. Returns only in the child; the caller exits.
     pub(crate) fn fork(self, namespaces: Namespaces) -> Result<(), Errno> {
         let (reader, writer) = self.ready_pipe.ok_or(Errno::BADF)?;
         match sys::fork_sibling(namespaces)? {
             Forked::Caller(pid) => {
                 let entered = encode_entered(pid.as_raw_nonzero().get());
-                // Without the word the other one does not go on: a process that the keeper does not know of.
+                // The child may continue only once its PID is reported, or the keeper would not know about it.
                 if rustix::io::write(sys::static_fd(REPORT_FD), &entered).is_ok() {
                     let _ = rustix::io::write(&writer, &READY);
                 }

@@ -1,7 +1,7 @@
-//! Ports of the host that belong to containers: a bound socket keeps everybody else away.
+//! Host port reservations for containers: a bound socket keeps other programs from using the port.
 //!
-//! Of IPv4 the kernel leads every port to its container, and the socket never listens. Of IPv6 it cannot do that for `::1`,
-//! nor for a container without an IPv6 address: those sockets are ready to be served by whoever takes them.
+//! For IPv4, DNAT forwards all traffic to the container and the socket never listens. For IPv6, DNAT cannot
+//! handle `::1` or containers without an IPv6 address, so those sockets can be handed to a userspace relay.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
@@ -14,8 +14,8 @@ use rustix::net::{
 
 use crate::netlink::{NetworkError, Protocol};
 
-/// Connections that wait to be taken, before the container runs for example, if the host allows as many
-/// (`net.core.somaxconn`). The kernel lets further ones try again.
+/// The listen backlog, for example for connections that arrive before the container runs. Capped by
+/// `net.core.somaxconn`; clients beyond it retransmit.
 const BACKLOG: i32 = 4096;
 
 /// A reserved port; it is free again when this is dropped.
@@ -26,23 +26,23 @@ pub struct Reservation {
     address: SocketAddr,
 }
 
-/// The socket of a reserved port that the kernel leads nowhere: what comes is for a relay.
+/// The socket of a reserved port whose traffic is not DNATed and must be relayed in userspace.
 #[derive(Debug)]
 pub enum RelaySocket {
-    /// TCP; it listens.
+    /// A TCP listener.
     Tcp(TcpListener),
     /// UDP
     Udp(UdpSocket),
 }
 
 impl Reservation {
-    /// The port, also when any port was asked for.
+    /// The bound port, which the kernel chose if 0 was requested.
     #[must_use]
     pub fn port(&self) -> u16 {
         self.address.port()
     }
 
-    /// The address of the host, `0.0.0.0` or `::` for all of the family.
+    /// The host address, or the wildcard `0.0.0.0` or `::`.
     #[must_use]
     pub fn address(&self) -> IpAddr {
         self.address.ip()
@@ -54,10 +54,10 @@ impl Reservation {
         self.protocol
     }
 
-    /// The socket, for whoever serves it; the port is free again when that is dropped.
+    /// Converts the reservation into a socket for the relay. Dropping that socket frees the port.
     ///
     /// # Errors
-    /// When the kernel refuses.
+    /// When the socket cannot be made non-blocking.
     pub fn into_relay(self) -> io::Result<(SocketAddr, RelaySocket)> {
         let socket = match self.protocol {
             Protocol::Tcp => {
@@ -75,11 +75,11 @@ impl Reservation {
     }
 }
 
-/// Reserves a port of the host; 0 takes any free one of the local range. The families have nothing to do with each other:
-/// a port of `::` is not one of `0.0.0.0`.
+/// Reserves a host port; 0 picks a free ephemeral port. IPv4 and IPv6 ports are independent: `::` does not
+/// cover `0.0.0.0`.
 ///
 /// # Errors
-/// [`NetworkError::PortTaken`] when somebody has it; [`NetworkError::Port`] for an address that is not the host's.
+/// [`NetworkError::PortTaken`] if the port is in use; [`NetworkError::Port`] if the address is not local.
 pub fn reserve(protocol: Protocol, address: IpAddr, port: u16) -> Result<Reservation, NetworkError> {
     let failed = |errno: Errno| match errno {
         Errno::ADDRINUSE => NetworkError::PortTaken { address, port },
@@ -114,10 +114,10 @@ fn open(protocol: Protocol, address: SocketAddr) -> Result<(OwnedFd, SocketAddrA
         sockopt::set_ipv6_v6only(&socket, true)?;
     }
     if listens {
-        // Connections of the last owner that are just ending do not keep the port; one that listens does.
+        // Ignore the previous owner's `TIME_WAIT` connections; a listening socket still conflicts.
         sockopt::set_socket_reuseaddr(&socket, true)?;
     }
-    // Without SO_REUSEADDR on purpose where nobody listens: with it two such sockets could have the same port.
+    // Non-listening sockets deliberately omit `SO_REUSEADDR`, which would let two of them bind the same port.
     bind(&socket, &address)?;
     if listens {
         listen(&socket, BACKLOG)?;

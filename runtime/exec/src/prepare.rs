@@ -1,4 +1,5 @@
-//! Turns a plan into flat data with everything opened, so that the stage allocates nothing and opens no path of the host.
+//! Converts a launch plan into flat data and open descriptors, so that the stage neither allocates nor opens
+//! host paths.
 
 use std::ffi::CString;
 use std::os::fd::OwnedFd;
@@ -19,25 +20,23 @@ use crate::sys::{CStringArray, Namespaces, SeccompFilter};
 /// The kernel's limit for host and domain names, in bytes.
 const NAME_LIMIT: usize = 64;
 
-/// The name of a container's own terminal.
+/// Path of the container's console.
 const CONSOLE: &str = "/dev/console";
 
-/// Where processes are seen.
 const PROC_DIR: &str = "/proc";
 
-/// Where memory is shared.
 const SHM_DIR: &str = "/dev/shm";
 
-/// Steps of one stage; a plan with more is refused.
+/// Plans with more stage steps than this are rejected.
 const MAX_STEPS: usize = 1024;
 
-/// The most supplementary groups that the kernel takes.
+/// The kernel's limit on supplementary groups.
 const MAX_GROUPS: usize = 65_536;
 
 /// A plan that is ready for the stage.
 #[derive(Debug)]
 pub(crate) struct PreparedPlan {
-    /// The detached root file system; none for a process that enters a container.
+    /// The detached root mount; `None` for an exec into a running container.
     pub(crate) root: Option<OwnedFd>,
     /// See [`crate::gate`].
     pub(crate) gate: Option<OwnedFd>,
@@ -45,7 +44,7 @@ pub(crate) struct PreparedPlan {
 }
 
 impl PreparedPlan {
-    /// What becomes the command is another process than the one that begins.
+    /// Whether the stage forks again, so that a different process execs the command.
     pub(crate) fn forks_again(&self) -> bool {
         self.steps.iter().any(|step| {
             matches!(step, PreparedStep::ForkIntoPidNamespace)
@@ -53,28 +52,29 @@ impl PreparedPlan {
         })
     }
 
-    /// All that it holds open.
+    /// All descriptors that the prepared plan holds.
     pub(crate) fn descriptors(&self) -> impl Iterator<Item = &OwnedFd> {
         let of_steps = self.steps.iter().filter_map(PreparedStep::descriptor);
         self.root.iter().chain(&self.gate).chain(of_steps)
     }
 }
 
-/// [`StageStep`] as the stage takes it.
+/// A [`StageStep`] in the form that the stage executes.
 #[derive(Debug)]
 pub(crate) enum PreparedStep {
-    /// By a process of the container.
+    /// Enters a container's namespaces through a pidfd.
     EnterContainer {
         process: OwnedFd,
-        /// It has a user namespace of its own.
+        /// The container has its own user namespace.
         users: bool,
     },
     EnterUsers {
         users: UserNamespace,
-        /// Those of the process's own.
+        /// The new namespaces to create inside the user namespace.
         namespaces: Namespaces,
     },
-    /// By a process of the container; none for what was done before the birth.
+    /// Joins another container's namespace through a pidfd. `None` for a host namespace, which was inherited
+    /// at `clone`.
     Share(Option<(Namespace, OwnedFd)>),
     SharedProcesses(InRootPath),
     SharedMemory(InRootPath),
@@ -117,7 +117,7 @@ pub(crate) enum PreparedStep {
     ReadonlyPath(InRootPath),
     MaskPath {
         path: InRootPath,
-        /// Of the empty directory.
+        /// Mount options of the empty tmpfs that masks a directory.
         options: Vec<(CString, Option<CString>)>,
     },
     SessionKeyring(CString),
@@ -132,7 +132,7 @@ pub(crate) enum PreparedStep {
         path: InRootPath,
         existing: bool,
     },
-    /// What AppArmor and SELinux are told of the command.
+    /// The AppArmor and SELinux attributes for the command.
     Attributes(Vec<LsmAttribute>),
     FileLabel {
         path: InRootPath,
@@ -209,11 +209,11 @@ impl PreparedStep {
     }
 }
 
-/// How a user namespace is named.
+/// A reference to a user namespace.
 #[derive(Debug)]
 pub(crate) enum UserNamespace {
     Namespace(OwnedFd),
-    /// By a process that has it.
+    /// The pidfd of a process in the namespace.
     Process(OwnedFd),
 }
 
@@ -228,30 +228,30 @@ pub(crate) struct Mount {
     pub(crate) options: Vec<(CString, Option<CString>)>,
 }
 
-/// A part of the host, opened.
+/// A bind mount whose host source is already open.
 #[derive(Debug)]
 pub(crate) struct Bind {
     pub(crate) source: OwnedFd,
     pub(crate) directory: bool,
     pub(crate) target: InRootPath,
-    /// The attributes are for all of it.
+    /// Apply the attributes to submounts too.
     pub(crate) recursive: bool,
     pub(crate) attributes: MountAttrFlags,
     pub(crate) propagation: Propagation,
 }
 
-/// Why a plan cannot be carried out.
+/// Why a launch plan was rejected.
 #[derive(Debug)]
 pub(crate) enum PrepareError {
-    /// The plan as a whole.
+    /// The plan as a whole is invalid.
     Plan(&'static str),
-    /// One step, by its place, and what is wrong with it.
+    /// An invalid step: its index and the reason.
     Step(usize, &'static str),
-    /// One step, whose file cannot be opened.
+    /// A step whose file cannot be opened: its index and the errno.
     Open(usize, Errno),
 }
 
-/// Checks the plan, opens what it needs of the host and lays everything out.
+/// Validates the plan, opens the host files it needs and flattens its steps.
 pub(crate) fn prepare(plan: &Plan, mut inputs: PlanInputs) -> Result<PreparedPlan, PrepareError> {
     check(plan, inputs.root.is_some())?;
     let mut steps = Vec::with_capacity(plan.stage.len());
@@ -269,7 +269,7 @@ pub(crate) fn prepare(plan: &Plan, mut inputs: PlanInputs) -> Result<PreparedPla
     })
 }
 
-/// What the process has of its own when it has entered what there is to enter.
+/// The namespaces to create: all those that the plan does not share.
 pub(crate) fn own_namespaces(plan: &Plan) -> Namespaces {
     let all = [Namespace::Processes, Namespace::Ipc, Namespace::Names];
     let shared = all
@@ -278,17 +278,17 @@ pub(crate) fn own_namespaces(plan: &Plan) -> Namespaces {
     shared.fold(Namespaces::CONTAINER, Namespaces::without)
 }
 
-/// What comes with a plan.
+/// The descriptors that accompany a launch plan.
 #[derive(Debug, Default)]
 pub(crate) struct PlanInputs {
     pub(crate) gate: Option<OwnedFd>,
     pub(crate) root: Option<OwnedFd>,
     pub(crate) network: Option<OwnedFd>,
-    /// A process of the container that is entered.
+    /// For an exec, the pidfd of the target container.
     pub(crate) container: Option<OwnedFd>,
-    /// For a plan that enters a user namespace: the one that was made, or a process of the container whose it is.
+    /// The user namespace to enter: either a new one, or the pidfd of the container that owns it.
     pub(crate) users: Option<OwnedFd>,
-    /// Processes of the containers whose namespaces are shared, by the kind of namespace.
+    /// Pidfds of the containers whose namespaces are joined, by namespace type.
     pub(crate) joined: Vec<(Namespace, OwnedFd)>,
 }
 
@@ -313,7 +313,7 @@ fn check(plan: &Plan, has_root: bool) -> Result<(), PrepareError> {
     let private = position(|step| matches!(step, StageStep::PrivateMounts));
     let executed = position(|step| matches!(step, StageStep::Exec(_)));
     let users = position(|step| matches!(step, StageStep::EnterUsers { .. }));
-    // What comes before is done with all rights of the host.
+    // Steps before entering the user namespace run with full host privileges.
     let before = |step: &StageStep| {
         matches!(
             step,
@@ -322,7 +322,7 @@ fn check(plan: &Plan, has_root: bool) -> Result<(), PrepareError> {
     };
     if users.is_some_and(|users| !plan.stage[..users].iter().all(before)) {
         return Err(PrepareError::Plan(
-            "the plan does more than it may before it enters the user namespace",
+            "the plan has a step that is not allowed before entering the user namespace",
         ));
     }
     let in_order = private.is_some() && private < attached && attached < pivoted && pivoted < executed;
@@ -340,13 +340,13 @@ fn check(plan: &Plan, has_root: bool) -> Result<(), PrepareError> {
     };
     if !is_valid {
         return Err(PrepareError::Plan(
-            "the process begins among those of another container too early, or not at all",
+            "the fork into another container's PID namespace is misplaced or missing",
         ));
     }
     Ok(())
 }
 
-/// A process that is added to a container changes nothing of it, and opens nothing of the host once it is inside.
+/// Validates an exec plan: it must not modify the container, or open host files after entering it.
 fn check_exec_plan(plan: &Plan, has_root: bool) -> Result<(), PrepareError> {
     let entered = |step: &StageStep| matches!(step, StageStep::EnterContainer { .. });
     let before = |step: &StageStep| {
@@ -387,13 +387,13 @@ fn check_exec_plan(plan: &Plan, has_root: bool) -> Result<(), PrepareError> {
     };
     if has_root || !is_valid || !plan.host.is_empty() {
         return Err(PrepareError::Plan(
-            "the plan enters a container and does more than to run a command in it",
+            "the exec plan does more than run a command in the container",
         ));
     }
     Ok(())
 }
 
-/// Once, and then nothing is left but rights to be given up.
+/// Whether the steps fork exactly once, followed only by dropping privileges.
 fn forks_last(steps: &[StageStep]) -> bool {
     let drops_privileges = |step: &StageStep| {
         matches!(
@@ -424,14 +424,14 @@ fn in_root_path(path: &Path) -> Result<InRootPath, PrepareFault> {
 }
 
 fn c_string(text: impl Into<Vec<u8>>) -> Result<CString, PrepareFault> {
-    CString::new(text).map_err(|_| PrepareFault::Malformed("a text has a zero byte in it"))
+    CString::new(text).map_err(|_| PrepareFault::Malformed("a string contains a NUL byte"))
 }
 
-/// A word for a security module: what could be taken for more than one is none.
+/// Validates an LSM profile or label: it must be non-empty and have no NUL or newline that could split it.
 fn checked_lsm_value(value: &str) -> Result<&str, PrepareFault> {
     if value.is_empty() || value.contains(['\0', '\n']) {
         return Err(PrepareFault::Malformed(
-            "the profile or label is empty, or has a line's end in it",
+            "the profile or label is empty or contains a newline or NUL",
         ));
     }
     Ok(value)
@@ -517,7 +517,7 @@ fn flatten(step: &StageStep, plan: &Plan, inputs: &mut PlanInputs) -> Result<Pre
         StageStep::Hostname { name: text } => PreparedStep::Hostname(name(text)?),
         StageStep::Domainname { name: text } => PreparedStep::Domainname(name(text)?),
         StageStep::Sysctl { name, value } => PreparedStep::Sysctl {
-            // Put together as text: joining an absolute name would lead out of `sys`.
+            // Concatenate as strings: `Path::join` with an absolute name would escape `/sys`.
             path: in_root_path(Path::new(&format!("/sys/{name}")))?,
             value: value.as_bytes().to_vec(),
         },
@@ -558,7 +558,7 @@ fn enter_container(users: bool, inputs: &mut PlanInputs) -> Result<PreparedStep,
 
 fn enter_users(of_other: bool, plan: &Plan, inputs: &mut PlanInputs) -> Result<PreparedStep, PrepareFault> {
     let users = inputs.users.take();
-    let users = users.ok_or(PrepareFault::Malformed("no user namespace was made"))?;
+    let users = users.ok_or(PrepareFault::Malformed("no user namespace was created"))?;
     Ok(PreparedStep::EnterUsers {
         users: if of_other {
             UserNamespace::Process(users)
@@ -571,11 +571,11 @@ fn enter_users(of_other: bool, plan: &Plan, inputs: &mut PlanInputs) -> Result<P
 
 fn enter_network(inputs: &mut PlanInputs) -> Result<PreparedStep, PrepareFault> {
     let network = inputs.network.take();
-    let network = network.ok_or(PrepareFault::Malformed("no network namespace was made"))?;
+    let network = network.ok_or(PrepareFault::Malformed("no network namespace was created"))?;
     Ok(PreparedStep::EnterNetwork(network))
 }
 
-/// The process whose namespace of this kind is shared; none for the host's.
+/// Takes the pidfd for a joined namespace of this type; `None` if the host's is used.
 fn take(kind: Namespace, joined: &mut Vec<(Namespace, OwnedFd)>) -> Option<(Namespace, OwnedFd)> {
     let position = joined.iter().position(|(other, _)| *other == kind)?;
     Some(joined.swap_remove(position))
@@ -623,7 +623,7 @@ fn bind(mount: &HostMount) -> Result<Bind, PrepareFault> {
 
 fn credentials(ids: &Credentials) -> Result<PreparedStep, PrepareFault> {
     let Credentials { uid, gid, groups } = ids;
-    // The kernel takes the highest number for "leave it as it is", which is root here.
+    // The kernel treats ID -1 as "unchanged", which would leave the process as root.
     if [*uid, *gid].iter().chain(groups).any(|id| *id == u32::MAX) || groups.len() > MAX_GROUPS {
         return Err(PrepareFault::Malformed("a user or group is out of range"));
     }
@@ -664,7 +664,7 @@ fn attributes(flags: MountFlags) -> MountAttrFlags {
     attributes
 }
 
-/// A detached copy of a mount of the host.
+/// Clones a host mount as a detached mount. Also returns whether it is a directory.
 fn open_source(path: &Path, recursive: bool) -> Result<(OwnedFd, bool), PrepareFault> {
     if !path.is_absolute() {
         return Err(PrepareFault::Malformed("the source is not absolute"));

@@ -1,4 +1,4 @@
-//! Whether mounts can travel between the host and a container: what they are below has to be shared.
+//! Checks that mounts can propagate between the host and a container: the source's host mount must be shared.
 
 use std::fs;
 use std::io;
@@ -8,10 +8,10 @@ use berth_plan::Propagation;
 
 use crate::error::ExecError;
 
-/// Makes sure that the mount which a path is on passes later mounts on.
+/// Checks that the mount containing `path` supports the requested propagation.
 ///
 /// # Errors
-/// When it does not, or cannot be found out.
+/// When the mount does not support it or cannot be determined.
 pub fn check_propagation(path: &Path, wanted: Propagation) -> Result<(), ExecError> {
     let (kinds, description): (&[&str], _) = match wanted {
         Propagation::Private => return Ok(()),
@@ -37,7 +37,7 @@ pub fn check_propagation(path: &Path, wanted: Propagation) -> Result<(), ExecErr
     })
 }
 
-/// The mount that a path is on, and its optional fields. Of several on one place the last is the uppermost.
+/// The mount that contains a path, and its optional mountinfo fields. Of stacked mounts, the last listed is on top.
 fn mount_of(path: &Path, mountinfo: &str) -> Option<(PathBuf, Vec<String>)> {
     let line = |line: &str| {
         let fields: Vec<&str> = line.split(' ').collect();
@@ -53,7 +53,7 @@ fn mount_of(path: &Path, mountinfo: &str) -> Option<(PathBuf, Vec<String>)> {
     holding.max_by_key(|(point, _)| point.components().count())
 }
 
-/// Blanks and their like stand as `\040`.
+/// Decodes mountinfo's octal escapes, such as `\040` for a space.
 fn unescape(text: &str) -> String {
     [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")]
         .iter()

@@ -1,55 +1,55 @@
-//! What travels between daemon and keeper, and from a stage to its keeper. Pure: bytes in, values out.
+//! Messages between the daemon and the keeper, and from a stage to the keeper. Encoding and decoding only, no I/O.
 
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// Both sides must speak the same; a daemon of another release says so instead of guessing.
+/// The protocol version. The daemon reports an error if the keeper's differs.
 pub(crate) const VERSION: u32 = 2;
 
-/// The longest message, in bytes; longer ones are cut by the kernel and refused. Plans travel as files.
+/// Larger messages are truncated by the kernel and rejected. Plans are passed as memfds instead.
 pub(crate) const MAX_MESSAGE_BYTES: usize = 16 * 1024;
 
-/// The longest id of a container, in bytes: keeps every message within [`MAX_MESSAGE_BYTES`].
+/// Limits container IDs, to keep every message within [`MAX_MESSAGE_BYTES`].
 pub(crate) const MAX_ID_BYTES: usize = 128;
 
-/// The longest reason in a failure, for the same purpose.
+/// Limits failure reasons, to keep every message within [`MAX_MESSAGE_BYTES`].
 const MAX_REASON_BYTES: usize = 1024;
 
-/// The daemon wants something.
+/// A request from the daemon to the keeper.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Request {
-    /// Comes back with the answer.
+    /// The request ID, echoed in the response.
     pub(crate) number: u64,
     pub(crate) ask: KeeperCommand,
 }
 
-/// What the daemon wants.
+/// An operation that the daemon requests from the keeper.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum KeeperCommand {
-    /// The first message: [`Message::Known`] for each container comes before the answer.
+    /// The handshake. The keeper sends a [`Message::Known`] for each container before its response.
     Hello {
         version: u32,
-        /// The daemon knows [`Message::KeepsDeadlines`]; earlier ones of protocol 2 do not say so.
+        /// The daemon understands [`Message::KeepsDeadlines`]. Older protocol 2 daemons omit this field.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         deadlines: bool,
-        /// The same for [`Message::KnowsGates`].
+        /// The daemon understands [`Message::KnowsGates`].
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         gates: bool,
     },
-    /// With descriptors: the plan, the root unless the plan enters a container, and the network namespace if there is
-    /// one, and the user namespace that it belongs to.
+    /// Starts a process. Attached descriptors, in order: the plan, the root (except for an exec), then the
+    /// network namespace and its owning user namespace, if any.
     Start,
-    /// The same for a container that is killed at this time since the boot.
+    /// Like `Start`, with a kill deadline as time since boot.
     StartUntil {
         deadline: Duration,
     },
-    /// Either, with a [`crate::gate`] before the other descriptors.
+    /// Like `Start` or `StartUntil`, with the network-ready pipe ([`crate::gate`]) as the first descriptor.
     StartGated {
         deadline: Option<Duration>,
     },
-    /// Gives such a container more time; all time without a deadline.
+    /// Extends a container's kill deadline; `None` removes it.
     Postpone {
         id: String,
         deadline: Option<Duration>,
@@ -58,19 +58,19 @@ pub(crate) enum KeeperCommand {
         id: String,
         signal: i32,
     },
-    /// Drops the record of an exit; without one, ends the wait of attached clients.
+    /// Discards a container's exit record. If there is none, disconnects the clients waiting for the container.
     Forget {
         id: String,
     },
-    /// A descriptor comes with the answer.
+    /// Attaches a client. The response carries the client's socket.
     Attach {
         id: String,
         stdin: bool,
         stdout: bool,
         stderr: bool,
-        /// No frames: it has a terminal.
+        /// Omit multiplexing headers, because the process has a TTY.
         raw: bool,
-        /// The daemon knows [`Response::Attached`]; earlier ones of protocol 2 do not say so.
+        /// The daemon understands [`Response::Attached`]. Older protocol 2 daemons omit this field.
         #[serde(default)]
         patient: bool,
     },
@@ -80,40 +80,41 @@ pub(crate) enum KeeperCommand {
         rows: u16,
         columns: u16,
     },
-    /// Kill every container and end. The end of the connection is the answer.
+    /// Kills all containers and exits. There is no response; the connection just closes.
     End,
 }
 
-/// The keeper tells something.
+/// A message from the keeper to the daemon.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Message {
-    /// Under its name of protocol 2.
+    /// Serialised under its protocol 2 name.
     #[serde(rename = "Answer")]
     Response {
         number: u64,
         answer: Response,
     },
     Known(ContainerRecord),
-    /// Part of the greeting: the keeper knows [`KeeperCommand::StartUntil`] and [`KeeperCommand::Postpone`]. An earlier one would hang up on them.
+    /// Sent in the handshake if the keeper supports [`KeeperCommand::StartUntil`] and
+    /// [`KeeperCommand::Postpone`]. Older keepers disconnect on receiving them.
     KeepsDeadlines,
-    /// The same for [`KeeperCommand::StartGated`].
+    /// Sent in the handshake if the keeper supports [`KeeperCommand::StartGated`].
     KnowsGates,
     Exited {
         id: String,
         exit: ExitRecord,
     },
-    /// Another daemon has come; the connection ends.
+    /// Another daemon has connected; this connection will be closed.
     Replaced,
 }
 
-/// What came of a request.
+/// The result of a request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Response {
     Done,
-    /// The client is waited for, however slow it is. An earlier keeper of protocol 2 answers [`Response::Done`], and cuts off a
-    /// client that takes nothing for 10 seconds.
+    /// Attached with backpressure, however slow the client is. Older protocol 2 keepers send
+    /// [`Response::Done`] and disconnect a client that reads nothing for 10 seconds.
     Attached,
-    /// The keeper speaks this version.
+    /// The keeper's protocol version.
     Version(u32),
     Started {
         pid: i32,
@@ -125,7 +126,7 @@ pub(crate) enum Response {
     TooManyClients,
 }
 
-/// A container that the keeper holds.
+/// A container's state, as the keeper reports it in the handshake.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ContainerRecord {
     pub(crate) id: String,
@@ -133,14 +134,14 @@ pub(crate) struct ContainerRecord {
     /// Nanoseconds since 1970.
     pub(crate) started_at: u64,
     pub(crate) exit: Option<ExitRecord>,
-    /// The container that it was added to.
+    /// For an exec process, the ID of its container.
     pub(crate) inside: Option<String>,
 }
 
-/// How a container ended.
+/// A container's exit status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ExitRecord {
-    /// The status, or 128 and the signal.
+    /// The exit code, or 128 plus the signal number.
     pub(crate) code: i32,
     pub(crate) signal: Option<i32>,
     pub(crate) oom_killed: bool,
@@ -151,26 +152,26 @@ pub(crate) struct ExitRecord {
 /// Why a container did not start.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum StartFailure {
-    /// The plan as a whole.
+    /// The plan as a whole is invalid.
     Plan { reason: String },
-    /// A step that makes no sense.
+    /// A step is invalid.
     Malformed { step: usize, reason: String },
-    /// A step that the kernel refused.
+    /// A step's system call failed.
     Step { step: usize, errno: i32 },
-    /// The container to be entered does not run.
+    /// The container to enter is not running.
     NotRunning { id: String },
-    /// What the keeper does itself.
+    /// One of the keeper's own setup steps failed.
     Keeper { doing: KeeperStep, errno: i32 },
-    /// The process ended before it was the command's.
+    /// The process died before it could exec the command.
     Died {
-        /// What ended it, if it was a signal.
+        /// The signal that killed the process, if any.
         signal: Option<i32>,
-        /// Its time was up.
+        /// The start timed out.
         late: bool,
     },
 }
 
-/// What the keeper does itself for a container.
+/// A setup step that the keeper performs itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum KeeperStep {
     Plan,
@@ -185,15 +186,15 @@ impl KeeperStep {
         match self {
             Self::Plan => "reading the plan",
             Self::Log => "opening the log",
-            Self::Streams => "making the standard streams",
+            Self::Streams => "creating the standard streams",
             Self::BirthCgroup => "opening the cgroup",
-            Self::Clone => "making the first process",
+            Self::Clone => "creating the first process",
         }
     }
 }
 
 impl StartFailure {
-    /// A reason of any length, cut.
+    /// An invalid-plan failure, with the reason truncated to the size limit.
     pub(crate) fn plan(reason: impl Into<String>) -> Self {
         let mut reason = reason.into();
         let mut end = MAX_REASON_BYTES.min(reason.len());
@@ -205,44 +206,44 @@ impl StartFailure {
     }
 }
 
-/// Bytes of a message. Only numbers, short texts and plain structures travel, so this cannot fail.
+/// Encodes a message as JSON. Cannot fail, since messages hold only numbers, strings and plain structures.
 pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     serde_json::to_vec(value).unwrap_or_default()
 }
 
-/// A message; `None` for everything else.
+/// Decodes a message; `None` if it is invalid.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     serde_json::from_slice(bytes).ok()
 }
 
-/// What a stage says when nothing but rights and the command are left.
+/// Sent by a stage when only dropping privileges and the exec remain.
 pub(crate) const READY: [u8; 1] = [1];
 
-/// What a stage says with the keeper's end of its terminal.
+/// Sent by a stage along with the PTY master descriptor.
 pub(crate) const TERMINAL: [u8; 1] = [2];
 
-/// What a stage says when a step fails.
+/// Encodes a stage's report of a failed step.
 pub(crate) fn encode_fault(step: u32, errno: i32) -> [u8; FAULT_BYTES] {
     let [a, b, c, d] = step.to_le_bytes();
     let [e, f, g, h] = errno.to_le_bytes();
     [a, b, c, d, e, f, g, h]
 }
 
-/// What a stage says when it has entered a container: the process that goes on, by its number here.
+/// Encodes a stage's report of the host PID of its forked successor.
 pub(crate) fn encode_entered(pid: i32) -> [u8; PID_BYTES] {
     pid.to_le_bytes()
 }
 
-/// The length of a fault, in bytes.
+/// Length of an encoded step failure.
 const FAULT_BYTES: usize = 8;
 
-/// The length of a process number, in bytes.
+/// Length of an encoded PID.
 const PID_BYTES: usize = 4;
 
-/// More than a stage ever says at once.
+/// Larger than any stage message.
 pub(crate) const MAX_STAGE_MESSAGE_BYTES: usize = 16;
 
-/// One message of a stage. The end of the connection without a fault says that it is the command.
+/// A message from a stage. EOF without a failure message means that the exec succeeded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StageMessage {
     Ready,
@@ -251,7 +252,7 @@ pub(crate) enum StageMessage {
     Failed { step: u32, errno: i32 },
 }
 
-/// A message of a stage; `None` for what no stage of ours says.
+/// Decodes a stage message; `None` if it is invalid.
 pub(crate) fn decode_stage_message(bytes: &[u8]) -> Option<StageMessage> {
     match bytes {
         [byte] if [*byte] == READY => Some(StageMessage::Ready),

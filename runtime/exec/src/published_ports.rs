@@ -1,4 +1,4 @@
-//! The published ports of an engine: in its nftables table, and here, from where they return when somebody has emptied that.
+//! An engine's published ports. A copy is kept in memory, so that the nftables table can be restored after a flush.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -8,11 +8,11 @@ use crate::netlink::NetworkError;
 use crate::nft::{self, PortForward};
 use crate::ports;
 
-/// A published port, or several that follow each other on the host as inside.
+/// A published port, or a range of consecutive host ports mapped to consecutive container ports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct PublishedRange {
     pub(crate) first: PortForward,
-    /// So many follow.
+    /// Number of ports after the first.
     pub(crate) more: u16,
 }
 
@@ -23,7 +23,7 @@ impl From<PortForward> for PublishedRange {
 }
 
 impl PublishedRange {
-    /// Each of its ports; a row does not go beyond the last port of the host, nor of the container.
+    /// Iterates over the range's ports. Port numbers saturate at 65535.
     fn ports(self) -> impl Iterator<Item = PortForward> {
         (0..=self.more).map(move |step| PortForward {
             host_port: self.first.host_port.saturating_add(step),
@@ -32,16 +32,17 @@ impl PublishedRange {
         })
     }
 
-    /// Makes sure that nobody on the host has one of the ports just now. One alone is held by a socket, which has found that out.
+    /// Checks that no host program currently uses a port in the range. A single port needs no check, because
+    /// a socket already reserves it.
     ///
     /// # Errors
-    /// The first that somebody has.
+    /// The first port that is in use.
     pub(crate) fn check_free(&self) -> Result<(), NetworkError> {
         let mut ports = self.ports().filter(|_| self.more > 0);
         ports.try_for_each(|port| ports::reserve(port.protocol, port.host_address, port.host_port).map(drop))
     }
 
-    /// The first port of the host that both have. Those of all addresses are those of each.
+    /// The first host port in both ranges. A wildcard address overlaps every address of its family.
     fn first_overlap(&self, other: &Self) -> Option<u16> {
         let (one, two) = (self.first.host_address, other.first.host_address);
         let addresses_overlap =
@@ -54,16 +55,16 @@ impl PublishedRange {
     }
 }
 
-/// The ports that lead somewhere.
+/// The ports that are currently published.
 #[derive(Debug)]
 pub(crate) struct PublishedPorts {
     table: String,
-    /// Held while ports return: one that is taken back meanwhile stays away.
+    /// Locked during a restore, so that a concurrently unpublished port is not restored.
     wanted: Mutex<BTreeSet<PublishedRange>>,
 }
 
 impl PublishedPorts {
-    /// None yet, in this table.
+    /// Creates an empty set for this nftables table.
     pub(crate) fn new(table: &str) -> Self {
         Self {
             table: table.to_owned(),
@@ -97,7 +98,7 @@ impl PublishedPorts {
         nft::unpublish_addresses(&self.table, addresses)
     }
 
-    /// Publishes those that are missing in the table again; says how many.
+    /// Republishes ports that are missing from the table, and returns how many.
     pub(crate) fn restore(&self) -> Result<usize, NetworkError> {
         let wanted = self.lock();
         if wanted.is_empty() {
@@ -110,7 +111,7 @@ impl PublishedPorts {
         Ok(missing.len())
     }
 
-    /// Whether a port of the host belongs to a row that no sockets hold.
+    /// Whether a host port is in a published range, which is not reserved by sockets.
     pub(crate) fn is_in_range(&self, protocol: &str, address: IpAddr, port: u16) -> bool {
         let wanted = self.lock();
         let mut ranges = wanted.iter().filter(|range| range.more > 0);
@@ -125,7 +126,7 @@ impl PublishedPorts {
         })
     }
 
-    /// There are none any more: the table goes.
+    /// Forgets all ports, before the table is removed.
     pub(crate) fn clear(&self) {
         self.lock().clear();
     }
@@ -138,7 +139,7 @@ impl PublishedPorts {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeSet<PublishedRange>> {
-        // Every change is one insertion or removal.
+        // Poisoning is harmless: every update is a single insertion or removal.
         self.wanted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -147,7 +148,7 @@ fn expand_ranges(ranges: &[PublishedRange]) -> Vec<PortForward> {
     ranges.iter().flat_map(|range| range.ports()).collect()
 }
 
-/// No socket tells that a port of a row is taken: the rows that are there do.
+/// Checks for overlap with published ranges, which have no sockets to detect conflicts.
 fn check_overlap(new: &PublishedRange, wanted: &BTreeSet<PublishedRange>) -> Result<(), NetworkError> {
     let others = wanted.iter().filter(|other| new.more > 0 || other.more > 0);
     let taken = others.filter_map(|other| new.first_overlap(other)).min();

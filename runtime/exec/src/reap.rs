@@ -1,4 +1,4 @@
-//! How a process ended, and whether it was for memory.
+//! Reaps processes and detects OOM kills.
 
 use std::fs;
 use std::os::fd::AsFd;
@@ -6,26 +6,26 @@ use std::path::Path;
 
 use rustix::process::{WaitId, WaitIdOptions, waitid};
 
-/// What is added to the number of the signal that ended a process.
+/// A process killed by a signal gets this exit code plus the signal number.
 const EXIT_SIGNAL_BASE: i32 = 128;
 
-/// The line of the counter, in both versions.
+/// The key of the OOM kill counter in both cgroup v1 and v2.
 const OOM_KILL_KEY: &str = "oom_kill";
 
-/// The status of a process that ended.
+/// A process's exit status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Status {
-    /// The status, or 128 and the signal.
+    /// The exit code, or 128 plus the signal number.
     pub(crate) code: i32,
     pub(crate) signal: Option<i32>,
 }
 
-/// Takes the status of a child; `None` while it runs.
+/// Reaps a child; `None` if it is still running.
 pub(crate) fn reap(pidfd: impl AsFd) -> Option<Status> {
     let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG;
     let ended = match waitid(WaitId::PidFd(pidfd.as_fd()), options) {
         Ok(ended) => ended?,
-        // Nobody else waits for this process, so this means that it has been taken before.
+        // Only the keeper waits for this process, so an error means that it was already reaped.
         Err(_) => return None,
     };
     let signal = ended.terminating_signal();
@@ -37,7 +37,7 @@ pub(crate) fn reap(pidfd: impl AsFd) -> Option<Status> {
     Some(Status { code, signal })
 }
 
-/// How many processes were killed for memory; 0 when there is no counter.
+/// The cgroup's OOM kill count; 0 if there is no counter.
 pub(crate) fn oom_kills(counter: Option<&Path>) -> u64 {
     let text = counter.and_then(|path| fs::read_to_string(path).ok());
     text.as_deref().and_then(parse).unwrap_or_default()

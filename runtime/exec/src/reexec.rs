@@ -1,5 +1,5 @@
-//! A stage with a memory of its own. A fork has a copy of all that the keeper remembers, of other containers too; where a
-//! process can be looked into from its birth on, the stage begins as the program anew and knows nothing but its plan.
+//! Re-executes a stage to give it a clean address space. A fork copies all the keeper's memory, including
+//! other containers' data, so a stage that container processes could ptrace restarts with only its own plan.
 
 use std::ffi::CString;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd, RawFd};
@@ -14,20 +14,20 @@ use crate::protocol::encode_fault;
 use crate::stage::{self, BEFORE_STEPS, FIRST_OTHER_FD, Launch, REPORT_FD};
 use crate::sys::{self, CStringArray};
 
-/// What the keeper's words are followed by.
+/// The argument after `__keeper` that selects stage mode.
 const STAGE_ARG: &str = "__stage";
 
-/// The program that runs: the sealed copy.
+/// The running executable, which is the sealed memfd copy.
 const SELF_EXE: &std::ffi::CStr = c"/proc/self/exe";
 
-/// The plan comes by this number, and behind it what was given with it.
+/// Descriptor number of the plan. The plan's other descriptors follow it.
 const PLAN_FD: RawFd = FIRST_OTHER_FD;
 
-/// Numbers over all that a stage is given behind the plan: root, network, container and users, and one for each of
-/// [`JOINABLE_NAMESPACES`].
+/// The first descriptor number above those passed to a stage: the plan, root, network, container, user
+/// namespace, and one for each of [`JOINABLE_NAMESPACES`].
 const FIRST_SCRATCH_FD: RawFd = PLAN_FD + 9;
 
-/// The namespaces that can be another container's, in the order in which they are given.
+/// The namespaces that can be shared with another container, in descriptor order.
 const JOINABLE_NAMESPACES: [Namespace; 4] = [
     Namespace::Processes,
     Namespace::Ipc,
@@ -35,19 +35,20 @@ const JOINABLE_NAMESPACES: [Namespace; 4] = [
     Namespace::Network,
 ];
 
-/// The capability to trace others.
+/// The `CAP_SYS_PTRACE` bit.
 const SYS_PTRACE: u64 = 1 << 19;
 
-/// What a stage begins anew with.
+/// The descriptors, arguments and environment for re-executing a stage.
 #[derive(Debug)]
 pub(crate) struct Reexec {
-    /// The plan, and what was given with it.
+    /// The plan, followed by its input descriptors.
     descriptors: Vec<OwnedFd>,
     arguments: CStringArray,
     environment: CStringArray,
 }
 
-/// Processes of the container may trace the one that enters it; nobody knows what others may whose processes are shared.
+/// Whether other processes may be able to ptrace the stage: it execs into a container with `CAP_SYS_PTRACE`,
+/// or joins the PID namespace of a container whose capabilities are unknown.
 pub(crate) fn may_be_traced(plan: &Plan) -> bool {
     let traces =
         |step: &StageStep| matches!(step, StageStep::DropBounding { keep } if keep & SYS_PTRACE != 0);
@@ -68,11 +69,11 @@ impl Reexec {
             .into_iter()
             .flatten();
         let all = [plan].into_iter().chain(inputs.chain(joined).map(AsFd::as_fd));
-        // Out of the way of the numbers that they get.
+        // Duplicate above the target numbers, so that renumbering overwrites none of them.
         let moved = all.map(|fd| rustix::io::fcntl_dupfd_cloexec(fd, FIRST_SCRATCH_FD));
         Ok(Self {
             descriptors: moved.collect::<Result<_, _>>()?,
-            // Digits and the words above have no zeros in them.
+            // These arguments contain no NUL bytes.
             arguments: CStringArray::new(args.filter_map(|arg| CString::new(arg).ok()).collect()),
             environment: CStringArray::new(Vec::new()),
         })
@@ -98,37 +99,37 @@ impl Reexec {
             sys::dup_to(fd.as_fd(), number)?;
             clear_cloexec(number)?;
         }
-        // Closed with what the keeper has open, by the exec.
+        // The exec closes all higher descriptors, including the keeper's.
         sys::close_on_exec_from(self.end().cast_unsigned())
     }
 
-    /// Behind the last number.
+    /// One past the last descriptor number passed to the stage.
     fn end(&self) -> RawFd {
         RawFd::try_from(self.descriptors.len()).map_or(FIRST_SCRATCH_FD, |count| PLAN_FD + count)
     }
 }
 
-/// The exec does not close it.
+/// Clears `FD_CLOEXEC`, so that the descriptor survives the exec.
 fn clear_cloexec(number: RawFd) -> Result<(), Errno> {
     rustix::io::fcntl_setfd(sys::static_fd(number), FdFlags::empty())
 }
 
 fn report(errno: Errno) {
-    // Without a reader there is nobody to be told.
+    // The write fails only if the keeper has stopped reading.
     let _ = rustix::io::write(
         sys::static_fd(REPORT_FD),
         &encode_fault(BEFORE_STEPS, errno.raw_os_error()),
     );
 }
 
-/// The limits of open files, when the arguments of the process make it a stage.
+/// If the arguments select stage mode, returns the `RLIMIT_NOFILE` values they carry.
 pub(crate) fn parse_stage_args(mut args: impl Iterator<Item = String>) -> Option<(u64, u64)> {
     (args.next()? == STAGE_ARG).then_some(())?;
     let mut number = || args.next()?.parse().ok();
     Some((number()?, number()?))
 }
 
-/// Runs as a stage that [`Reexec::run`] has begun.
+/// Entry point of a stage started by [`Reexec::run`].
 pub(crate) fn run(open_files: (u64, u64)) -> ! {
     match set_up(open_files) {
         Ok(launch) => stage::run(&launch),
@@ -139,7 +140,7 @@ pub(crate) fn run(open_files: (u64, u64)) -> ! {
 
 fn set_up(open_files: (u64, u64)) -> Result<Launch, Errno> {
     rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
-    // The keeper has read and checked it already.
+    // The keeper has already validated the plan.
     let plan = parse_plan(dup_inherited(PLAN_FD)?).map_err(|_| Errno::INVAL)?;
     let inputs = plan_inputs(&plan)?;
     let prepared = prepare(&plan, inputs).map_err(|error| match error {
@@ -162,7 +163,7 @@ fn dup_inherited(number: RawFd) -> Result<OwnedFd, Errno> {
     copy.map_err(|_| Errno::MFILE)
 }
 
-/// What comes with the plan, in the order of [`Reexec::new`].
+/// Collects the plan's inherited descriptors, in the order used by [`Reexec::new`].
 fn plan_inputs(plan: &Plan) -> Result<PlanInputs, Errno> {
     let mut numbers = PLAN_FD + 1..FIRST_SCRATCH_FD;
     let mut next = |present: bool| {

@@ -1,4 +1,4 @@
-//! Takes back what host steps did. Every part is done even when another fails, and can be done again.
+//! Rolls back host setup steps. Rollback is idempotent and continues after errors.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -13,26 +13,25 @@ use crate::netlink::Protocol;
 use crate::published_ports::PublishedPorts;
 use crate::{conntrack, host, netlink};
 
-/// How long the kernel may take to remove the network of a namespace that has ended. It does so by itself, for many at
-/// a time; to ask for it keeps all others from making networks meanwhile, so that is done only after this.
+/// How long to wait for the kernel to remove a dead namespace's interfaces, which it does in batches.
+/// Deleting one explicitly blocks all other network setup, so it is only a fallback.
 const NETWORK_GRACE: Duration = Duration::from_secs(1);
 
-/// The pause between two looks.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Takes back these steps, the last first; a process that is still there is killed.
+/// Rolls back these steps in reverse order, killing any remaining processes.
 ///
 /// # Errors
-/// The first failure; what comes after it has been tried too.
+/// The first failure; the remaining steps are still attempted.
 pub(crate) fn undo(steps: &[HostStep], table: &PublishedPorts) -> Result<(), ExecError> {
     let released = release(steps, table);
     released.and(disconnect_all(steps))
 }
 
-/// The quick part of [`undo`]: ports and cgroups, with whatever still runs in them.
+/// The fast part of [`undo`]: unpublishes ports and removes cgroups, killing their processes.
 ///
 /// # Errors
-/// The first failure; what comes after it has been tried too.
+/// The first failure; the remaining steps are still attempted.
 pub(crate) fn release(steps: &[HostStep], table: &PublishedPorts) -> Result<(), ExecError> {
     let ports: Vec<_> = steps.iter().filter_map(host::published).collect();
     let unpublished = table.unpublish(&ports).map_err(ExecError::from);
@@ -40,11 +39,11 @@ pub(crate) fn release(steps: &[HostStep], table: &PublishedPorts) -> Result<(), 
     unpublished.and(host::kill_and_remove(&cgroups))
 }
 
-/// The slow part of [`undo`]: waits until the kernel has taken the network away. Its namespace ends with its processes.
-/// A client that sends datagrams to a published port would go on sending them to where it led.
+/// The slow part of [`undo`]: waits until the kernel has removed the dead namespace's interfaces. Also
+/// flushes conntrack, or UDP clients of a published port would keep sending to the old address.
 ///
 /// # Errors
-/// The first failure; what comes after it has been tried too.
+/// The first failure; the remaining steps are still attempted.
 pub(crate) fn disconnect_all(steps: &[HostStep]) -> Result<(), ExecError> {
     let disconnected = steps.iter().rev().filter_map(endpoint).map(disconnect);
     let outcome = disconnected.fold(Ok(()), Result::and);
@@ -53,7 +52,7 @@ pub(crate) fn disconnect_all(steps: &[HostStep]) -> Result<(), ExecError> {
     outcome
 }
 
-/// The places of a container.
+/// A container's network endpoints.
 pub(crate) fn endpoints(steps: &[HostStep]) -> impl Iterator<Item = &Endpoint> {
     steps.iter().filter_map(endpoint)
 }
@@ -63,7 +62,7 @@ pub(crate) fn addresses(steps: &[HostStep]) -> impl Iterator<Item = IpAddr> {
     endpoints(steps).flat_map(Endpoint::addresses)
 }
 
-/// Where a step leads the datagrams of a port.
+/// The container address, if the step publishes a UDP port.
 fn udp_target(step: &HostStep) -> Option<IpAddr> {
     let published = host::published(step)?;
     (published.first.protocol == Protocol::Udp).then_some(published.first.address)

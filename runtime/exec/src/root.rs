@@ -1,4 +1,4 @@
-//! A container's root file system: layers on top of each other, mounted nowhere until the container has it.
+//! A container's root file system: an overlay mount that stays detached until the container attaches it.
 
 mod overlay;
 
@@ -20,38 +20,38 @@ use crate::userns::UserRemap;
 #[cfg(test)]
 pub(crate) use overlay::mount_by_options;
 
-/// The most that is read of `passwd` and `group`, in bytes each; a container with more is refused.
+/// Maximum size of `/etc/passwd` and of `/etc/group`; larger files are rejected.
 const MAX_ACCOUNT_FILE_BYTES: u64 = 1024 * 1024;
 
-/// Whatever changes is copied up whole, also where the kernel's own settings are others: a layer that refers to those below
-/// it by name is no layer of an image.
+/// Forces full copy-up regardless of kernel defaults: an upper directory with redirects to lower layers could
+/// not be committed as an image layer.
 pub(crate) const FULL_COPY_UP_OPTIONS: [(&str, &str); 2] = [("redirect_dir", "off"), ("metacopy", "off")];
 
-/// The first kernel that takes one lower layer at a time.
+/// The first kernel that accepts lower layers one at a time.
 const MIN_KERNEL_APPEND_LAYERS: (u32, u32) = (6, 5);
 
-/// The first one that takes a layer that is mounted nowhere.
+/// The first kernel that accepts detached mounts as layers.
 const MIN_KERNEL_DETACHED_LAYERS: (u32, u32) = (6, 15);
 
-/// What overlay leaves behind in its work directory when it was mounted as volatile.
+/// The marker that a volatile overlay mount leaves in its work directory.
 const VOLATILE_MARK: &str = "work/incompat/volatile";
 
-/// What a root file system is made of.
+/// The directories and options of an overlay root file system.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RootLayers {
     /// Read-only layers, the topmost first.
     pub lower: Vec<PathBuf>,
-    /// Where the container's changes go.
+    /// The container's writable layer.
     pub upper: PathBuf,
-    /// Overlay's own, on the same file system as `upper`.
+    /// The overlay work directory, on the same file system as `upper`.
     pub work: PathBuf,
-    /// Changes need not reach the disk: for containers that are removed when they end.
+    /// Skip syncing to disk, for containers that are removed on exit.
     pub volatile: bool,
     /// The SELinux label of all files.
     pub label: Option<String>,
 }
 
-/// A mounted root file system that is in no mount namespace. It is gone when it is dropped.
+/// A detached root mount. Dropping it unmounts it.
 #[derive(Debug)]
 pub struct Root {
     mount: OwnedFd,
@@ -70,7 +70,7 @@ impl Root {
     /// Mounts the layers.
     ///
     /// # Errors
-    /// When the kernel refuses, which it does for a layer that is not there.
+    /// When the mount fails, for example because a layer is missing.
     pub fn mount(layers: &RootLayers) -> Result<Self, ExecError> {
         if layers.volatile {
             clear_volatile_marker(&layers.work)?;
@@ -85,19 +85,19 @@ impl Root {
         })
     }
 
-    /// Mounts the layers for these users: what a layer has belongs to them, and what is written is theirs on disk too. The
-    /// layers themselves stay as they are.
+    /// Mounts the layers ID-mapped for a user namespace. New files are stored with the mapped IDs; the lower
+    /// layers are not modified.
     ///
     /// # Errors
-    /// As [`Root::mount`], and when a file system cannot show its files with other ids.
+    /// As [`Root::mount`], and when a file system does not support ID-mapped mounts.
     pub fn mount_idmapped(layers: &RootLayers, users: &UserRemap) -> Result<Self, ExecError> {
         if layers.volatile {
             clear_volatile_marker(&layers.work)?;
         }
-        chown_upper(layers, users).map_err(ExecError::path("giving away", &layers.upper))?;
+        chown_upper(layers, users).map_err(ExecError::path("changing the owner of", &layers.upper))?;
         let mount = if kernel_version() >= MIN_KERNEL_DETACHED_LAYERS {
             let idmapped = layers.lower.iter().map(|layer| users.idmapped_mount(layer));
-            // They are needed until all is mounted.
+            // Keep the ID-mapped mounts open until the overlay is mounted.
             let idmapped = idmapped.collect::<Result<Vec<_>, _>>();
             idmapped.and_then(|idmapped| {
                 mount(layers, |context, _| {
@@ -114,20 +114,20 @@ impl Root {
         })
     }
 
-    /// The root of a process with mounts of its own, to look at; a process that has ended has none.
+    /// Opens the root directory of a running process that has its own mount namespace.
     ///
     /// # Errors
-    /// When the kernel does not give it, or it is the host's: the number may be another process's by now.
+    /// When the root cannot be opened, or the process is in the host's mount namespace, which suggests PID reuse.
     pub fn of_process(pid: u32) -> Result<Self, ExecError> {
         let path = PathBuf::from(format!("/proc/{pid}"));
         let root = root_of(&path).map_err(ExecError::path("opening the root of", &path))?;
         Ok(Self { mount: root })
     }
 
-    /// Opens a directory, by no symlink that leads out of the root; none when there is no such directory.
+    /// Opens a directory, resolving symlinks inside the root. `None` if it does not exist.
     ///
     /// # Errors
-    /// When it cannot be opened.
+    /// When the directory cannot be opened.
     pub fn directory(&self, path: &Path) -> io::Result<Option<OwnedFd>> {
         let Some(inside) = InRootPath::new(path) else {
             return Ok(None);
@@ -142,10 +142,10 @@ impl Root {
         }
     }
 
-    /// Reads the user database. No symlink in it leads out of the root.
+    /// Reads `/etc/passwd` and `/etc/group`, resolving symlinks inside the root.
     ///
     /// # Errors
-    /// When a file is no file, is longer than 1 MiB, or cannot be read.
+    /// When a file is not a regular file, exceeds 1 MiB, or cannot be read.
     pub fn account_files(&self) -> Result<AccountFiles, ExecError> {
         Ok(AccountFiles {
             passwd: self.read("/etc/passwd")?,
@@ -167,15 +167,15 @@ impl Root {
         Ok(bytes)
     }
 
-    /// Reads at most so many bytes from the beginning of a file; none when there is none.
+    /// Reads up to `count` bytes from the start of a file. `None` if it does not exist.
     ///
     /// # Errors
-    /// When it is no file, or cannot be read.
+    /// When the file is not a regular file or cannot be read.
     pub fn read_prefix(&self, path: &Path, count: u64) -> io::Result<Option<Vec<u8>>> {
         let Some(inside) = InRootPath::new(path) else {
             return Ok(None);
         };
-        // What waits for a writer, or becomes a terminal, must not hold the daemon up.
+        // A FIFO must not block the daemon, and a TTY must not become its controlling terminal.
         let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY;
         let file = match inside.open(self.mount.as_fd(), flags, SymlinkPolicy::FollowInRoot) {
             Err(Errno::NOENT | Errno::NOTDIR) => return Ok(None),
@@ -194,7 +194,7 @@ impl Root {
         Self { mount }
     }
 
-    /// One more hold on the same mount.
+    /// Duplicates the mount's descriptor.
     ///
     /// # Errors
     /// When there are too many open files.
@@ -210,7 +210,7 @@ impl Root {
     }
 }
 
-/// The directory is of one process: what is opened below it is of that process, or nothing.
+/// Opens a process's root through one `/proc/PID` descriptor, so that all lookups refer to the same process.
 fn root_of(process: &Path) -> io::Result<OwnedFd> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let process = rustix::fs::open(process, flags, Mode::empty())?;
@@ -218,12 +218,13 @@ fn root_of(process: &Path) -> io::Result<OwnedFd> {
     let mounts = rustix::fs::statat(&process, c"ns/mnt", AtFlags::empty())?;
     let own = rustix::fs::stat(c"/proc/self/ns/mnt")?;
     if (mounts.st_dev, mounts.st_ino) == (own.st_dev, own.st_ino) {
-        return Err(io::Error::other("it is the host's"));
+        return Err(io::Error::other("the process uses the host's mount namespace"));
     }
     Ok(root)
 }
 
-/// The root directory is that of the upper layer. One that root of the host owns is new: no container can give it back.
+/// Chowns the upper directory, which becomes `/`, to the container's root user. If host root still owns it,
+/// it is new: a container cannot chown it back.
 pub(crate) fn chown_upper(layers: &RootLayers, users: &UserRemap) -> Result<(), Errno> {
     let found = rustix::fs::stat(&layers.upper)?;
     let (user, group) = users.map().root();
@@ -265,7 +266,7 @@ fn append_lower_layers(context: &OwnedFd, lower: &[PathBuf]) -> Result<(), Errno
         .try_for_each(|layer| fsconfig_set_string(context, "lowerdir+", layer))
 }
 
-/// The kernel's number: one that is asked for what it cannot do writes an error into its log.
+/// The kernel version. Used instead of probing, which would write errors to the kernel log.
 fn kernel_version() -> (u32, u32) {
     let name = rustix::system::uname();
     let release = name.release().to_string_lossy();
@@ -275,11 +276,11 @@ fn kernel_version() -> (u32, u32) {
     (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
 }
 
-/// Overlay refuses a directory that a volatile mount has used, because after a crash of the host it could be torn. That does no harm
-/// to a container that is gone after a crash, nor to one that has never run.
+/// Removes the marker that makes overlayfs reject a work directory after a volatile mount, since a host crash
+/// could have corrupted it. That is harmless for a container that is removed after a crash or has never run.
 ///
 /// # Errors
-/// When the disk refuses.
+/// On an I/O error.
 pub fn clear_volatile_marker(work: &Path) -> Result<(), ExecError> {
     match fs::remove_dir_all(work.join(VOLATILE_MARK)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -297,7 +298,7 @@ mod tests {
     fn host_root_is_rejected() {
         let error = Root::of_process(std::process::id()).unwrap_err();
         let source = std::error::Error::source(&error).expect("a reason").to_string();
-        assert_eq!(source, "it is the host's");
+        assert_eq!(source, "the process uses the host's mount namespace");
         Root::of_process(u32::MAX).unwrap_err();
     }
 }

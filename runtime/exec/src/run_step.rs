@@ -1,4 +1,4 @@
-//! One step of a stage: a match, one call an arm. Nothing here allocates.
+//! Executes one stage setup step. Nothing here allocates.
 
 use std::ffi::{CStr, CString};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -27,34 +27,34 @@ use crate::sys::{self, CStringArray, Namespaces};
 /// The device number of `/dev/null`.
 const NULL_DEVICE: (u32, u32) = (1, 3);
 
-/// The device number of what makes terminals.
+/// The device number of `/dev/ptmx`.
 const PTMX: (u32, u32) = (5, 2);
 
-/// The type of the file system of terminals.
+/// The `statfs` magic number of devpts.
 const DEVPTS_MAGIC: FsWord = 0x1cd1;
 
-/// Inside of the root, and by nothing but directories.
+/// Resolve inside the root, without following any symlinks.
 const RESOLVE_STRICT: ResolveFlags = ResolveFlags::IN_ROOT
     .union(ResolveFlags::NO_MAGICLINKS)
     .union(ResolveFlags::NO_SYMLINKS);
 
-/// The file system that shows processes.
+/// The file system type name of procfs.
 const PROC: &CStr = c"proc";
 
-/// Behind the number of the process.
+/// Appended to the PID to form the procfs path.
 const OOM_SCORE_ADJ: &[u8] = b"/oom_score_adj";
 
-/// More than the kernel has; the first that it does not know ends the loop.
+/// Higher than any capability number; the loop stops at the first one that the kernel rejects.
 const CAPABILITY_BITS: u32 = 64;
 
-/// The attributes of which a mount has exactly one.
+/// Mask of the mutually exclusive atime mount attributes.
 const ATIME: u64 = 0x70;
 
 const PRIVATE: u64 = 1 << 18;
 const SLAVE: u64 = 1 << 19;
 const SHARED: u64 = 1 << 20;
 
-/// Room for the path of a process's file in a procfs.
+/// Buffer size for a `PID/file` path in procfs.
 pub(crate) const PROC_PATH_BYTES: usize = 32;
 
 pub(crate) fn run_step(step: &PreparedStep, stage: &mut Stage<'_>) -> Result<(), Errno> {
@@ -147,7 +147,7 @@ fn private_mounts() -> Result<(), Errno> {
     rustix::mount::mount_change(c"/", flags)
 }
 
-/// On top of the host's root: no directory of the host is needed, and nobody sees it before the pivot.
+/// Mounts the new root over `/`. This needs no host mount point, and stays invisible until `pivot_root`.
 fn attach_root(stage: &Stage<'_>) -> Result<(), Errno> {
     let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
     rustix::mount::move_mount(stage.root, c"", rustix::fs::CWD, c"/", flags)
@@ -158,7 +158,7 @@ fn attach(mount: &OwnedFd, target: &OwnedFd) -> Result<(), Errno> {
     rustix::mount::move_mount(mount, c"", target, c"", flags)
 }
 
-/// A file system that is mounted nowhere yet.
+/// Creates a detached mount.
 pub(crate) fn create_mount(
     kind: &CStr,
     source: Option<&CStr>,
@@ -256,7 +256,7 @@ fn read_only(mount: BorrowedFd<'_>, recursive: bool) -> Result<(), Errno> {
     sys::set_mount_attributes(mount, recursive, set, 0, 0)
 }
 
-/// The container's `/dev/null`, which nobody can have exchanged for something else.
+/// Opens the container's `/dev/null` and verifies that it is the null device.
 fn open_null(stage: &Stage<'_>, flags: OFlags) -> Result<OwnedFd, Errno> {
     let flags = flags | OFlags::CLOEXEC;
     let null = rustix::fs::openat2(stage.root, c"dev/null", flags, Mode::empty(), RESOLVE_STRICT)?;
@@ -277,7 +277,7 @@ fn is_device(file: impl AsFd, wanted: (u32, u32)) -> Result<bool, Errno> {
     Ok(FileType::from_raw_mode(found.st_mode) == FileType::CharacterDevice && device == wanted)
 }
 
-/// Makes a terminal in the container's own devpts; its other end goes to the keeper.
+/// Creates a PTY in the container's devpts and sends the master to the keeper.
 fn set_up_terminal(
     rows: u16,
     columns: u16,
@@ -286,12 +286,12 @@ fn set_up_terminal(
 ) -> Result<(), Errno> {
     let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC;
     let master = rustix::fs::openat2(stage.root, c"dev/pts/ptmx", flags, Mode::empty(), RESOLVE_STRICT)?;
-    // Nothing that a container may have put in its place.
+    // Verify that the container has not replaced `ptmx`.
     if !is_device(&master, PTMX)? || rustix::fs::fstatfs(&master)?.f_type != DEVPTS_MAGIC {
         return Err(Errno::NODEV);
     }
     rustix::pty::unlockpt(&master)?;
-    // By the descriptor: a path could have been exchanged.
+    // Open the slave through the master's descriptor, because its path could have been replaced.
     let peer = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
     let slave = rustix::pty::ioctl_tiocgptpeer(&master, peer)?;
     if rows != 0 && columns != 0 {
@@ -313,7 +313,7 @@ fn set_up_terminal(
     rustix::process::ioctl_tiocsctty(&slave)
 }
 
-/// A size in characters.
+/// A terminal size in characters.
 pub(crate) fn window(rows: u16, columns: u16) -> Winsize {
     Winsize {
         ws_row: rows,
@@ -323,14 +323,14 @@ pub(crate) fn window(rows: u16, columns: u16) -> Winsize {
     }
 }
 
-/// By the host's procfs, which is the one here before a container is entered.
+/// Writes `oom_score_adj` through the host's procfs, before the container is entered.
 fn own_oom_score_adj(value: &[u8]) -> Result<(), Errno> {
     let flags = OFlags::WRONLY | OFlags::CLOEXEC;
     let file = rustix::fs::open(c"/proc/self/oom_score_adj", flags, Mode::empty())?;
     write(file.as_fd(), value)
 }
 
-/// A file of this process in a procfs of its own pid namespace, by its number: a link could not be followed.
+/// Builds this process's `PID/file` path in procfs. It cannot use `self`, because symlinks are not followed.
 pub(crate) fn own_proc_path<'a>(file: &[u8], path: &'a mut [u8; PROC_PATH_BYTES]) -> Result<&'a CStr, Errno> {
     let mut number = rustix::process::getpid().as_raw_nonzero().get().unsigned_abs();
     let mut digits = [0; 10];
@@ -351,7 +351,7 @@ pub(crate) fn own_proc_path<'a>(file: &[u8], path: &'a mut [u8; PROC_PATH_BYTES]
     CStr::from_bytes_until_nul(path).map_err(|_| Errno::INVAL)
 }
 
-/// What was taken when the process namespace was joined.
+/// Attaches the `/proc` mount that was cloned when joining the PID namespace.
 fn attach_shared_proc(path: &InRootPath, stage: &mut Stage<'_>) -> Result<(), Errno> {
     let processes = stage.shared_proc.take().ok_or(Errno::NOENT)?;
     sys::set_mount_attributes(processes.as_fd(), false, 0, 0, PRIVATE)?;
@@ -359,7 +359,7 @@ fn attach_shared_proc(path: &InRootPath, stage: &mut Stage<'_>) -> Result<(), Er
     attach(&processes, &target)
 }
 
-/// What was taken when the IPC namespace was joined.
+/// Attaches the `/dev/shm` mount that was cloned when joining the IPC namespace.
 fn attach_shared_shm(path: &InRootPath, stage: &mut Stage<'_>) -> Result<(), Errno> {
     let memory = stage.shared_shm.take().ok_or(Errno::NOENT)?;
     sys::set_mount_attributes(memory.as_fd(), false, 0, 0, PRIVATE)?;
@@ -367,12 +367,12 @@ fn attach_shared_shm(path: &InRootPath, stage: &mut Stage<'_>) -> Result<(), Err
     attach(&memory, &target)
 }
 
-/// Settings of IPv6 are slow to write while networks are made: the kernel tries for its lock again and again. One that is
-/// as wished already is left alone.
+/// Writes a sysctl unless it already has the value. IPv6 sysctl writes spin on the RTNL lock, which is slow
+/// while networks are being created.
 fn set_sysctl(path: &CStr, value: &[u8], stage: &mut Stage<'_>) -> Result<(), Errno> {
     const MAX_VALUE_BYTES: usize = 64;
     let mut text = [0; MAX_VALUE_BYTES];
-    // What can only be written cannot be looked at.
+    // A write-only sysctl cannot be read, and is always written.
     let is_set = open_proc(path, OFlags::RDONLY, stage)
         .and_then(|file| rustix::io::read(file, &mut text))
         .is_ok_and(|length| text[..length].trim_ascii() == value.trim_ascii());
@@ -382,7 +382,7 @@ fn set_sysctl(path: &CStr, value: &[u8], stage: &mut Stage<'_>) -> Result<(), Er
     write_proc(path, value, stage)
 }
 
-/// Writes a file of a procfs that nothing can have been mounted over.
+/// Writes a procfs file, making sure that nothing is mounted over it.
 fn write_proc(path: &CStr, value: &[u8], stage: &mut Stage<'_>) -> Result<(), Errno> {
     let file = open_proc(path, OFlags::WRONLY, stage)?;
     write(file.as_fd(), value)
@@ -395,7 +395,7 @@ pub(crate) fn open_proc(path: &CStr, access: OFlags, stage: &mut Stage<'_>) -> R
     let open =
         |procfs: &OwnedFd| rustix::fs::openat2(procfs, path, access | OFlags::CLOEXEC, Mode::empty(), INSIDE);
     match stage.procfs.as_ref().map(open) {
-        // Something of the container's is mounted over a part of it.
+        // Use a fresh procfs if there is none yet or a container mount covers the path.
         None | Some(Err(Errno::XDEV)) => {
             let created = create_mount(PROC, None, &[], MountAttrFlags::empty())?;
             open(stage.procfs.insert(created))
@@ -404,7 +404,7 @@ pub(crate) fn open_proc(path: &CStr, access: OFlags, stage: &mut Stage<'_>) -> R
     }
 }
 
-/// What is missing needs no protection.
+/// Opens a path to be masked or made read-only. Returns `None` if it is missing and so needs no protection.
 fn open_if_exists(path: &InRootPath, stage: &Stage<'_>) -> Result<Option<OwnedFd>, Errno> {
     match path.open(stage.root, OFlags::PATH, SymlinkPolicy::Reject) {
         Err(Errno::NOENT | Errno::NOTDIR) => Ok(None),
@@ -412,7 +412,7 @@ fn open_if_exists(path: &InRootPath, stage: &Stage<'_>) -> Result<Option<OwnedFd
     }
 }
 
-/// Another mount of what is mounted there already.
+/// Creates a detached bind mount of an open path.
 fn copy_mount(source: &OwnedFd, recursive: bool) -> Result<OwnedFd, Errno> {
     let mut flags =
         OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_EMPTY_PATH;
@@ -441,7 +441,7 @@ fn mask_path(
     if FileType::from_raw_mode(found.st_mode) != FileType::Directory {
         return attach(&copy_mount(&open_null(stage, OFlags::PATH)?, false)?, &target);
     }
-    // One file system for all of them. Only a mount that is attached can be copied on every kernel.
+    // All masked directories share one tmpfs. Attach it first, since older kernels cannot clone a detached mount.
     if let Some(empty) = &stage.mask_mount {
         return attach(&copy_mount(empty, false)?, &target);
     }
@@ -452,7 +452,7 @@ fn mask_path(
     Ok(())
 }
 
-/// Kernels without keys need no keyring.
+/// Joins a session keyring, unless the kernel lacks keyring support.
 fn session_keyring(name: &CStr) -> Result<(), Errno> {
     match sys::join_session_keyring(name) {
         Err(Errno::NOSYS) => Ok(()),
@@ -478,7 +478,7 @@ fn working_directory(path: &InRootPath, existing: bool, stage: &Stage<'_>) -> Re
     }
 }
 
-/// `/dev/null` stays root's. Where streams cannot change hands they stay as they are.
+/// Chowns the standard streams to the user. Skips `/dev/null` and streams that cannot be chowned.
 fn chown_stdio(user: Uid) -> Result<(), Errno> {
     let (stdin, stdout, stderr) = (
         rustix::stdio::stdin(),
@@ -500,7 +500,7 @@ fn chown_stdio(user: Uid) -> Result<(), Errno> {
 fn drop_bounding(keep: u64) -> Result<(), Errno> {
     for capability in (0..CAPABILITY_BITS).filter(|capability| keep >> capability & 1 == 0) {
         match sys::drop_bounding(capability) {
-            // The kernel has no more of them.
+            // Past the kernel's last capability.
             Err(Errno::INVAL) => break,
             result => result?,
         }
@@ -526,7 +526,7 @@ fn set_capabilities(permitted: u64, effective: u64) -> Result<(), Errno> {
     rustix::thread::clear_ambient_capability_set()
 }
 
-/// One that is there and may not be executed is reported only if no other one can.
+/// Tries to exec each candidate path. `EACCES` is reported only if no other candidate works.
 fn execute(candidates: &[CString], arguments: &CStringArray, environment: &CStringArray) -> Errno {
     let mut found = Errno::NOENT;
     for candidate in candidates {

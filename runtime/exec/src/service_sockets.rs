@@ -1,5 +1,5 @@
-//! The sockets by which a container reaches services elsewhere: they are in its own network, where nobody else can reach
-//! them, and the engine holds them.
+//! Sockets through which a container reaches linked services. The engine holds them, but they are in the
+//! container's network namespace and unreachable from outside it.
 
 use std::net::{SocketAddr, SocketAddrV4, TcpListener, UdpSocket};
 use std::os::fd::BorrowedFd;
@@ -14,11 +14,11 @@ use crate::ports::RelaySocket;
 /// A socket for a port of a service.
 pub type ServiceSocket = (ServicePort, RelaySocket);
 
-/// Opens a socket for each of them in a network namespace, on ports of their own: a container may use those of the service
-/// itself.
+/// Opens a socket for each service port in a network namespace. They use ephemeral ports, because the
+/// container may use the service's port numbers itself.
 ///
 /// # Errors
-/// When the kernel refuses.
+/// When a system call fails.
 pub fn open_services(
     namespace: BorrowedFd<'_>,
     ports: &[ServicePort],

@@ -1,7 +1,7 @@
-//! Starting a command that may get every signal, from a process that blocks some to wait for them.
+//! Spawns a command with an empty signal mask from a process that blocks signals for `sigwait`.
 //!
-//! A child inherits what the thread that starts it blocks. To unblock the signals in that thread for a moment is no way out: one that
-//! comes in this moment ends the whole process. So the child's own mask is given to the system with the order to start it.
+//! A child inherits the spawning thread's signal mask. Briefly unblocking signals in that thread would let
+//! one kill the whole process, so the child's mask is passed to `posix_spawn` instead.
 
 use std::ffi::{CString, OsStr, OsString};
 use std::io;
@@ -12,26 +12,26 @@ use nix::spawn::{PosixSpawnAttr, PosixSpawnFileActions, PosixSpawnFlags, posix_s
 use nix::sys::signal::{SigSet, Signal};
 use nix::unistd::Pid;
 
-/// A command as it is to be started. It gets the variables and the working directory of this process.
+/// A command to spawn. It inherits this process's environment and working directory.
 #[derive(Debug)]
 pub struct UnblockedCommand<'a> {
-    /// Found as a shell finds it.
+    /// The program, looked up in `PATH`.
     pub program: &'a OsStr,
-    /// The words behind the program's name.
+    /// The arguments after the program name.
     pub args: Vec<OsString>,
-    /// Standard input, output and error; this process's own for none.
+    /// Stdin, stdout and stderr; `None` inherits this process's stream.
     pub streams: [Option<BorrowedFd<'a>>; 3],
-    /// It leads a process group of its own: what a terminal sends does not reach it.
+    /// Run in a new process group, which does not receive the terminal's signals.
     pub has_own_group: bool,
 }
 
 impl UnblockedCommand<'_> {
-    /// Starts the command. The caller has to wait for its end.
+    /// Spawns the command. The caller must reap it.
     pub fn spawn(self) -> io::Result<Pid> {
         let mut attributes = PosixSpawnAttr::init()?;
         let mut flags = PosixSpawnFlags::POSIX_SPAWN_SETSIGMASK | PosixSpawnFlags::POSIX_SPAWN_SETSIGDEF;
         attributes.set_sigmask(&SigSet::empty())?;
-        // Rust ignores it for the whole process, which is inherited.
+        // Rust ignores `SIGPIPE` process-wide, and the child would inherit that.
         attributes.set_sigdefault(&[Signal::SIGPIPE].into_iter().collect())?;
         if self.has_own_group {
             flags |= PosixSpawnFlags::POSIX_SPAWN_SETPGROUP;

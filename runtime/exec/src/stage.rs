@@ -1,5 +1,5 @@
-//! From clone to exec: the container's first process carries out its steps. Nothing here allocates, locks or logs; a
-//! failure is one fixed structure to the keeper.
+//! The stage: runs the container's setup steps between `clone` and exec. Nothing here allocates, locks or
+//! logs; a failure is sent to the keeper as a fixed-size message.
 
 use std::ffi::CStr;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, IntoRawFd, OwnedFd, RawFd};
@@ -20,24 +20,24 @@ use crate::reexec::Reexec;
 use crate::run_step::{create_mount, run_step};
 use crate::sys::{self, Namespaces};
 
-/// Where the stage reports; the keeper never uses this number for anything else.
+/// Descriptor of the stage's report socket. The keeper reserves this number.
 pub(crate) const REPORT_FD: RawFd = 3;
 
-/// All other descriptors are this or higher.
+/// The lowest descriptor number after stdio and the report socket.
 pub(crate) const FIRST_OTHER_FD: RawFd = REPORT_FD + 1;
 
-/// The root of a container that has been entered.
+/// Descriptor of the root directory after entering a container.
 const ROOT_FD: RawFd = FIRST_OTHER_FD;
 
-/// The type of the file system that memory is shared in.
+/// The `statfs` magic number of tmpfs.
 const TMPFS_MAGIC: FsWord = 0x0102_1994;
 
-/// The type of the file system that shows processes.
+/// The `statfs` magic number of procfs.
 pub(crate) const PROCFS_MAGIC: FsWord = 0x9fa0;
 
 const RLIMIT_NOFILE: u32 = 7;
 
-/// All that a container has of its own; a network that is the host's is entered to no effect.
+/// The namespaces that an exec enters. With host networking, entering the network namespace is a no-op.
 const NAMESPACES: ThreadNameSpaceType = ThreadNameSpaceType::MOUNT
     .union(ThreadNameSpaceType::PROCESS_ID)
     .union(ThreadNameSpaceType::NETWORK)
@@ -45,21 +45,21 @@ const NAMESPACES: ThreadNameSpaceType = ThreadNameSpaceType::MOUNT
     .union(ThreadNameSpaceType::HOST_NAME_AND_NIS_DOMAIN_NAME)
     .union(ThreadNameSpaceType::CONTROL_GROUP);
 
-/// The step that stands for what the stage does by itself before the first one: no plan has so many.
+/// Sentinel step index for a failure before the first step.
 pub(crate) const BEFORE_STEPS: u32 = u32::MAX;
 
-/// Everything that a stage needs.
+/// The inputs of a stage.
 #[derive(Debug)]
 pub(crate) struct Launch {
     pub(crate) prepared: PreparedPlan,
-    /// None: `/dev/null`, which the standard streams are already.
+    /// `None` keeps the inherited `/dev/null`.
     pub(crate) stdin: Option<OwnedFd>,
     pub(crate) stdout: Option<OwnedFd>,
     pub(crate) stderr: Option<OwnedFd>,
     pub(crate) report: OwnedFd,
-    /// The limits of open files that the keeper was born with.
+    /// The keeper's original `RLIMIT_NOFILE`.
     pub(crate) open_files: (u64, u64),
-    /// The stage begins as the program anew, not with the keeper's memory.
+    /// If set, the stage re-executes itself to discard its copy of the keeper's memory.
     pub(crate) reexec: Option<Reexec>,
 }
 
@@ -74,29 +74,29 @@ impl Launch {
     }
 }
 
-/// What the steps share.
+/// State shared between the setup steps.
 #[derive(Debug)]
 pub(crate) struct Stage<'a> {
-    /// The root file system. One that enters a container has none before.
+    /// The root file system. For an exec, valid only after entering the container.
     pub(crate) root: BorrowedFd<'a>,
-    /// It still sees the host's files.
+    /// The process still sees the host's file system.
     pub(crate) sees_host_fs: bool,
-    /// A procfs of the pid namespace of this process, looked at only where nothing is mounted over it. One that is mounted nowhere
-    /// would do as well, but the kernel waits for all processors when it is closed.
+    /// A procfs for this PID namespace, accessed without crossing mounts. A detached one would also work, but
+    /// closing it makes the kernel wait for all CPUs.
     pub(crate) procfs: Option<OwnedFd>,
-    /// An empty directory that nobody can write to.
+    /// An empty read-only tmpfs for masking directories.
     pub(crate) mask_mount: Option<OwnedFd>,
     /// `/dev/shm` of the container whose IPC namespace has been joined.
     pub(crate) shared_shm: Option<OwnedFd>,
     /// `/proc` of the container whose pid namespace has been joined.
     pub(crate) shared_proc: Option<OwnedFd>,
-    /// What is left for another process, which goes on among those of a container.
+    /// Setup that is deferred until the fork into the container's PID namespace.
     pub(crate) pid_fork: Option<PidNamespaceFork>,
-    /// Nothing but the standard streams and the report is open.
+    /// All descriptors except stdio and the report socket are closed.
     host_fds_closed: bool,
 }
 
-/// Runs in the new process. Comes back only after a failure, which has been reported then.
+/// Runs in the new process. Returns only after reporting a failure.
 pub(crate) fn run(launch: &Launch) {
     if let Some(reexec) = &launch.reexec {
         return reexec.run(launch);
@@ -106,7 +106,7 @@ pub(crate) fn run(launch: &Launch) {
         Ok(()) => run_steps(&launch.prepared),
     };
     let fault = encode_fault(step, errno.raw_os_error());
-    // Without a reader there is nobody to be told.
+    // The write fails only if the keeper has stopped reading.
     let _ = rustix::io::write(sys::static_fd(REPORT_FD), &fault);
 }
 
@@ -122,7 +122,7 @@ fn initialize(launch: &Launch) -> Result<(), Errno> {
     reset_oom_score()
 }
 
-/// Puts the standard streams and the report to where they belong.
+/// Moves stdio and the report socket to their fixed descriptor numbers.
 pub(crate) fn install_streams(launch: &Launch) -> Result<(), Errno> {
     if let Some(stdin) = &launch.stdin {
         rustix::stdio::dup2_stdin(stdin)?;
@@ -136,7 +136,7 @@ pub(crate) fn install_streams(launch: &Launch) -> Result<(), Errno> {
     sys::dup_to(launch.report.as_fd(), REPORT_FD)
 }
 
-/// The keeper may have ended before its end would have been this process's too.
+/// Fails if the keeper has died, which may have happened before the parent-death signal was set.
 fn check_keeper_alive() -> Result<(), Errno> {
     let report = sys::static_fd(REPORT_FD);
     let mut waiting = [PollFd::new(&report, PollFlags::empty())];
@@ -152,7 +152,7 @@ fn check_keeper_alive() -> Result<(), Errno> {
     }
 }
 
-/// The keeper is the last to be killed for memory; a container is not.
+/// Resets `oom_score_adj`, so that the container does not inherit the keeper's OOM protection.
 fn reset_oom_score() -> Result<(), Errno> {
     let flags = OFlags::WRONLY | OFlags::CLOEXEC;
     let file = rustix::fs::open(c"/proc/self/oom_score_adj", flags, Mode::empty())?;
@@ -173,7 +173,7 @@ fn run_steps(prepared: &PreparedPlan) -> (u32, Errno) {
     let mut number = 0;
     let mut gate = prepared.gate.as_ref();
     for step in &prepared.steps {
-        // A sysctl may be about the interface.
+        // A sysctl may refer to the network interface.
         let needs_network = matches!(step, PreparedStep::Sysctl { .. }) || drops_privileges(step);
         if let Some(gate) = gate.take_if(|_| needs_network)
             && let Err(errno) = gate::wait(gate.as_fd())
@@ -191,12 +191,12 @@ fn run_steps(prepared: &PreparedPlan) -> (u32, Errno) {
         }
         number += 1;
     }
-    // The last step does not come back.
+    // Not normally reached: the last step is the exec.
     (number, Errno::NOEXEC)
 }
 
-/// A copy of one mount of a process. Only who is in a mount namespace can copy of it: this process goes there and comes
-/// back, and looks at nothing else meanwhile. Whatever the container has put in its place is not given on.
+/// Clones a mount from another process. That requires briefly entering its mount namespace, where nothing
+/// else is accessed. The file system type is verified, in case the container replaced the mount.
 fn clone_mount_from(process: BorrowedFd<'_>, path: &CStr, kind: FsWord) -> Result<OwnedFd, Errno> {
     let flags = OFlags::RDONLY | OFlags::CLOEXEC;
     let own = rustix::fs::open(c"/proc/self/ns/mnt", flags, Mode::empty())?;
@@ -212,7 +212,7 @@ fn clone_mount_from(process: BorrowedFd<'_>, path: &CStr, kind: FsWord) -> Resul
     }
 }
 
-/// `/proc` of a process, if it shows the processes of the namespace that has been joined, and no others.
+/// Clones a process's `/proc` mount and verifies that it belongs to the joined PID namespace.
 fn clone_proc_from(process: BorrowedFd<'_>) -> Result<OwnedFd, Errno> {
     let procfs = clone_mount_from(process, c"/proc", PROCFS_MAGIC)?;
     let shown = rustix::fs::statat(&procfs, c"1/ns/pid", AtFlags::empty())?;
@@ -220,7 +220,7 @@ fn clone_proc_from(process: BorrowedFd<'_>) -> Result<OwnedFd, Errno> {
     if (shown.st_dev, shown.st_ino) != (joined.st_dev, joined.st_ino) {
         return Err(Errno::NODEV);
     }
-    // As every container has it, whatever the other one has made of it.
+    // Restore the standard mount flags, in case the other container changed them.
     let set = MountAttrFlags::MOUNT_ATTR_NOSUID
         | MountAttrFlags::MOUNT_ATTR_NODEV
         | MountAttrFlags::MOUNT_ATTR_NOEXEC;
@@ -229,12 +229,12 @@ fn clone_proc_from(process: BorrowedFd<'_>) -> Result<OwnedFd, Errno> {
     Ok(procfs)
 }
 
-/// Root of the user namespace that was entered; the groups of the host's root stay behind.
+/// Becomes root in the entered user namespace and drops the host's supplementary groups.
 fn become_root() -> Result<(), Errno> {
     rustix::thread::set_thread_groups(&[])?;
     rustix::thread::set_thread_res_gid(Gid::ROOT, Gid::ROOT, Gid::ROOT)?;
     rustix::thread::set_thread_res_uid(Uid::ROOT, Uid::ROOT, Uid::ROOT)?;
-    // Another user's process is not told of its parent's end any more.
+    // Changing the user clears the parent-death signal.
     die_with_keeper()
 }
 
@@ -257,8 +257,8 @@ fn drops_privileges(step: &PreparedStep) -> bool {
 }
 
 impl Stage<'_> {
-    /// Enters the namespaces of a process, with the users as their root. That of processes holds for those that are born
-    /// later: until then nobody in the container sees this one.
+    /// Enters a process's namespaces; with `users`, also its user namespace, as root. The PID namespace
+    /// applies only to later children, so the container cannot see this process.
     pub(crate) fn enter(&mut self, process: BorrowedFd<'_>, users: bool) -> Result<(), Errno> {
         if users {
             let all = NAMESPACES.union(ThreadNameSpaceType::USER);
@@ -281,8 +281,8 @@ impl Stage<'_> {
         Ok(())
     }
 
-    /// Enters a user namespace as its root, and takes namespaces of its own in it. With one of processes what comes back is
-    /// another process, the first of them; this one ends. Without, those of another container are joined later.
+    /// Enters a user namespace as root and creates `namespaces` in it. If they include a PID namespace, this
+    /// forks and returns only in its PID 1. Otherwise another container's PID namespace is joined later.
     pub(crate) fn enter_users(&mut self, users: &UserNamespace, namespaces: Namespaces) -> Result<(), Errno> {
         match users {
             UserNamespace::Namespace(users) => {
@@ -300,19 +300,19 @@ impl Stage<'_> {
         let mut pid_fork = self.pid_fork.take().ok_or(Errno::INVAL)?;
         pid_fork.prepare()?;
         pid_fork.fork(namespaces)?;
-        // A new process is not told of its parent's end.
+        // The parent-death signal is not inherited across a fork.
         die_with_keeper()?;
-        // The kernel gives none any more once something is mounted over a part of the one that is seen.
+        // Mount procfs now: the kernel rejects new procfs mounts once part of the visible one is covered.
         let procfs = create_mount(c"proc", None, &[], MountAttrFlags::empty());
         self.procfs = Some(procfs?);
         Ok(())
     }
 
-    /// Goes on as a process among those of the container.
+    /// Forks into the container's PID namespace and continues in the child.
     pub(crate) fn fork_into_pid_namespace(&mut self) -> Result<(), Errno> {
         let pid_fork = self.pid_fork.take().ok_or(Errno::INVAL)?;
         pid_fork.fork(Namespaces::NONE)?;
-        // A keeper that has ended meanwhile ends this process too, by the signal for a pipe without a reader.
+        // If the keeper has died, this write kills the process with `SIGPIPE`.
         rustix::io::write(sys::static_fd(REPORT_FD), &READY).map(drop)
     }
 
@@ -321,7 +321,7 @@ impl Stage<'_> {
         let join = |kind| rustix::thread::move_into_thread_name_spaces(process, kind);
         match kind {
             Namespace::Processes => {
-                // For those that are born later.
+                // Affects only children forked later.
                 join(ThreadNameSpaceType::PROCESS_ID)?;
                 self.procfs = Some(clone_proc_from(process)?);
                 self.shared_proc = Some(clone_proc_from(process)?);
@@ -337,7 +337,7 @@ impl Stage<'_> {
         }
     }
 
-    /// Closes everything of the host. From here on, or from its birth on, the process lives on without its keeper.
+    /// Closes all host descriptors. From now on, or from the pending fork, the process survives the keeper's death.
     fn detach_from_host(&mut self) -> Result<(), Errno> {
         self.host_fds_closed = true;
         self.procfs = None;

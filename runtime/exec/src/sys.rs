@@ -1,4 +1,4 @@
-//! System calls that no safe crate offers. The only unsafe code of the workspace; nothing here allocates after a clone.
+//! System calls that have no safe wrapper. The only unsafe code in the workspace; nothing here allocates after `clone`.
 
 #![allow(unsafe_code)]
 
@@ -24,13 +24,13 @@ const LAST_SIGNAL: c_int = 64;
 /// `sizeof(sigset_t)` as the kernel sees it.
 const SIGNAL_SET_BYTES: usize = 8;
 
-/// Room for two system calls, many times over.
+/// Stack size of the namespace holder process; ample for its two system calls.
 const HOLDER_STACK_BYTES: usize = 64 * 1024;
 
-/// What every stack of these machines begins at.
+/// Stack alignment on all supported architectures.
 const STACK_ALIGNMENT: usize = 16;
 
-/// How long a holder waits to be ended. It is ended when its namespaces have been opened.
+/// Maximum lifetime of a namespace holder. It is normally killed as soon as its namespaces are open.
 const HOLDER_TIMEOUT: Timespec = Timespec {
     tv_sec: 10,
     tv_nsec: 0,
@@ -39,10 +39,10 @@ const HOLDER_TIMEOUT: Timespec = Timespec {
 /// The exit status of a stage that could not even report its failure.
 pub(crate) const STAGE_FAILED: c_int = 125;
 
-/// The room for a path in [`working_directory_is_inside`]; a longer one counts as outside.
+/// Path buffer size in [`working_directory_is_inside`]. A longer path is treated as outside the root.
 const PATH_BYTES: usize = 4096;
 
-/// What [`bpf_attach_device_program`] gives to the kernel's verifier for its report.
+/// The licence string that [`bpf_attach_device_program`] passes to the kernel.
 const LICENSE: &CStr = c"Apache-2.0";
 
 fn check(result: c_long) -> Result<c_long, Errno> {
@@ -53,48 +53,48 @@ fn last_error() -> Errno {
     Errno::from_io_error(&io::Error::last_os_error()).unwrap_or(Errno::INVAL)
 }
 
-/// Which namespaces a process is born with.
+/// A set of `CLONE_NEW*` namespace flags.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Namespaces(u64);
 
 impl Namespaces {
-    /// None of its own: those of a container are entered.
+    /// No new namespaces, as when entering a container's.
     pub(crate) const NONE: Self = Self(0);
 
-    /// Those of every container: mounts, processes, host name and IPC.
+    /// The standard container namespaces: mount, PID, UTS and IPC.
     #[allow(clippy::cast_sign_loss, reason = "flags are bits")]
     pub(crate) const CONTAINER: Self =
         Self((libc::CLONE_NEWNS | libc::CLONE_NEWPID | libc::CLONE_NEWUTS | libc::CLONE_NEWIPC) as u64);
 
-    /// Mounts alone.
+    /// Only a mount namespace.
     #[allow(clippy::cast_sign_loss, reason = "flags are bits")]
     pub(crate) const MOUNTS: Self = Self(libc::CLONE_NEWNS as u64);
 
-    /// Users alone.
+    /// Only a user namespace.
     #[allow(clippy::cast_sign_loss, reason = "flags are bits")]
     pub(crate) const USERS: Self = Self(libc::CLONE_NEWUSER as u64);
 
-    /// Users, and a network that belongs to them.
+    /// A user namespace and a network namespace that it owns.
     #[allow(clippy::cast_sign_loss, reason = "flags are bits")]
     pub(crate) const USERS_AND_NETWORK: Self = Self((libc::CLONE_NEWUSER | libc::CLONE_NEWNET) as u64);
 
-    /// A new view of the cgroups.
+    /// Only a cgroup namespace.
     #[allow(clippy::cast_sign_loss, reason = "flags are bits")]
     pub(crate) const CGROUPS: Self = Self(libc::CLONE_NEWCGROUP as u64);
 
-    /// There is one of processes among them.
+    /// Whether the set includes a PID namespace.
     #[allow(clippy::cast_sign_loss, reason = "flags are bits")]
     pub(crate) fn has_pid(self) -> bool {
         self.0 & libc::CLONE_NEWPID as u64 != 0
     }
 
-    /// There is a network among them.
+    /// Whether the set includes a network namespace.
     #[allow(clippy::cast_sign_loss, reason = "flags are bits")]
     pub(crate) fn has_network(self) -> bool {
         self.0 & libc::CLONE_NEWNET as u64 != 0
     }
 
-    /// These without one kind; the network is none of them.
+    /// Removes one namespace from the set. Has no effect for the network namespace.
     #[allow(clippy::cast_sign_loss, reason = "flags are bits")]
     pub(crate) fn without(self, kind: Namespace) -> Self {
         let flag = match kind {
@@ -107,18 +107,18 @@ impl Namespaces {
     }
 }
 
-/// A process that is nothing but the holder of its namespaces: it waits to be ended, which dropping this does. It shares
-/// the caller's memory, so that it costs the same however much that is.
+/// An idle process that keeps its namespaces alive and is killed on drop. It uses `CLONE_VM`, so its cost is
+/// independent of the caller's memory size.
 #[derive(Debug)]
 pub(crate) struct NamespaceHolder {
     pub(crate) pid: Pid,
     pidfd: OwnedFd,
-    /// What the process stands on; it has ended before this is freed.
+    /// The process's stack, freed only after it has exited.
     _stack: Box<[u8]>,
 }
 
 impl NamespaceHolder {
-    /// Makes one.
+    /// Spawns a holder process in new namespaces.
     #[allow(
         clippy::cast_possible_truncation,
         reason = "the flags of namespaces are below 2^31"
@@ -129,11 +129,11 @@ impl NamespaceHolder {
         let flags = namespaces.0 as c_int | libc::CLONE_VM | libc::CLONE_PIDFD | libc::SIGCHLD;
         let past_end = stack.as_mut_ptr_range().end;
         let top = past_end.wrapping_sub(past_end.addr() % STACK_ALIGNMENT).cast();
-        // No handler of this process must run in the other one.
+        // Block all signals, so that our handlers never run in the child.
         let before = change_signal_mask(!0)?;
-        // SAFETY: the new process runs `hold` on a stack of its own, which lives until the process has ended. `hold` makes
-        // two system calls that use no memory but that stack; without CLONE_FILES, CLONE_FS and CLONE_SIGHAND nothing
-        // else is shared. The place for the descriptor outlives the call.
+        // SAFETY: the child runs `hold` on its own stack, which outlives it. `hold` makes two system calls
+        // that use only that stack; without CLONE_FILES, CLONE_FS and CLONE_SIGHAND nothing else is shared.
+        // `pidfd` outlives the call.
         let pid = unsafe {
             libc::clone(
                 hold,
@@ -148,7 +148,7 @@ impl NamespaceHolder {
         let created = check(pid.into());
         change_signal_mask(before)?;
         created?;
-        // SAFETY: the kernel has put a new descriptor here, which nobody else knows.
+        // SAFETY: the kernel returned a new descriptor with no other owner.
         let pidfd = unsafe { OwnedFd::from_raw_fd(pidfd) };
         Ok(Self {
             pid: Pid::from_raw(pid).ok_or(Errno::INVAL)?,
@@ -160,24 +160,24 @@ impl NamespaceHolder {
 
 impl Drop for NamespaceHolder {
     fn drop(&mut self) {
-        // Neither can fail for a child that nobody else waits for.
+        // Neither call can fail, since only we reap this child.
         let _ = signal_process(self.pidfd.as_fd(), libc::SIGKILL);
         let ended = || waitid(WaitId::PidFd(self.pidfd.as_fd()), WaitIdOptions::EXITED);
         let _ = rustix::io::retry_on_intr(ended);
     }
 }
 
-/// Waits, for a while. These calls touch neither `errno` nor anything else of the thread that made the process.
+/// Sleeps until killed or timed out. These calls do not touch `errno` or any other thread-local state of the parent.
 extern "C" fn hold(_: *mut libc::c_void) -> c_int {
     let _ = rustix::process::set_parent_process_death_signal(Some(Signal::KILL));
     let _ = rustix::event::poll(&mut [], Some(&HOLDER_TIMEOUT));
     0
 }
 
-/// Sets the signals that are blocked for this thread; gives those that were.
+/// Sets this thread's signal mask and returns the previous one.
 fn change_signal_mask(mask: u64) -> Result<u64, Errno> {
     let mut before = 0_u64;
-    // SAFETY: both sets have the size that is said and outlive the call.
+    // SAFETY: both signal sets have the stated size and outlive the call.
     let result = unsafe {
         libc::syscall(
             libc::SYS_rt_sigprocmask,
@@ -190,22 +190,22 @@ fn change_signal_mask(mask: u64) -> Result<u64, Errno> {
     check(result).map(|_| before)
 }
 
-/// Which of the two processes of a fork this is.
+/// Which side of a fork this process is on.
 #[derive(Debug)]
 pub(crate) enum Forked {
-    /// The one that was there before, with the number of the new one.
+    /// The calling process; holds the new process's PID.
     Caller(Pid),
-    /// The new one.
+    /// The new process.
     New,
 }
 
-/// Forks so that the new process is a child of the caller's parent, in the pid namespace that was entered and in these
-/// ones of its own. By the older call: filters let it through, which cannot see the arguments of the newer one.
+/// Forks with `CLONE_PARENT` into the entered PID namespace and these new namespaces. Uses `clone`, because
+/// seccomp filters cannot inspect the arguments of `clone3` and block it.
 pub(crate) fn fork_sibling(namespaces: Namespaces) -> Result<Forked, Errno> {
-    // The signal of its end is the caller's own.
+    // With `CLONE_PARENT`, the child inherits the caller's exit signal.
     let flags = namespaces.0 | u64::from(libc::CLONE_PARENT.cast_unsigned());
-    // SAFETY: numbers only, and zero for "as the caller": without CLONE_VM the child has its own copy of this stack.
-    // Only a stage calls this: it has one thread, and what it owns is closed by exec or by its end.
+    // SAFETY: no pointers are passed; without CLONE_VM the child runs on its own copy of this stack. Only a
+    // stage calls this: it is single-threaded, and its descriptors are closed on exec or exit.
     let result = check(unsafe { libc::syscall(libc::SYS_clone, flags, 0_u64, 0_u64, 0_u64, 0_u64) })?;
     if result == 0 {
         return Ok(Forked::New);
@@ -214,18 +214,19 @@ pub(crate) fn fork_sibling(namespaces: Namespaces) -> Result<Forked, Errno> {
     pid.map(Forked::Caller).ok_or(Errno::INVAL)
 }
 
-/// Ends the process without running anything else.
+/// Exits immediately, without running destructors or exit handlers.
 pub(crate) fn exit_now(status: c_int) -> ! {
-    // SAFETY: takes a number and does not return.
+    // SAFETY: takes an integer and does not return.
     unsafe { libc::_exit(status) }
 }
 
-/// All signals as a new program expects them: default handlers, nothing blocked.
+/// Resets all signal handlers to their defaults and unblocks all signals.
 pub(crate) fn reset_signals() {
-    // Four words: handler, flags, restorer, mask. All zero is SIG_DFL.
+    // The kernel's `sigaction`: handler, flags, restorer, mask. All zero means `SIG_DFL`.
     let default = [0_u64; 4];
     for signal in 1..=LAST_SIGNAL {
-        // SAFETY: the structure is as large as the kernel's and outlives the call. SIGKILL and SIGSTOP are refused.
+        // SAFETY: the struct has the kernel's size and outlives the call. The call fails harmlessly for
+        // SIGKILL and SIGSTOP.
         unsafe {
             libc::syscall(
                 libc::SYS_rt_sigaction,
@@ -237,7 +238,7 @@ pub(crate) fn reset_signals() {
         };
     }
     let none = 0_u64;
-    // SAFETY: the set has the size that is said and outlives the call.
+    // SAFETY: the signal set has the stated size and outlives the call.
     unsafe {
         libc::syscall(
             libc::SYS_rt_sigprocmask,
@@ -251,33 +252,33 @@ pub(crate) fn reset_signals() {
 
 /// Closes all descriptors from `first` on.
 pub(crate) fn close_from(first: c_uint) -> Result<(), Errno> {
-    // SAFETY: numbers only; the caller gives up what it had open there.
+    // SAFETY: no pointers are passed, and the caller no longer uses these descriptors.
     check(unsafe { libc::syscall(libc::SYS_close_range, first, c_uint::MAX, 0) }).map(drop)
 }
 
-/// Marks all descriptors from `first` on as closed on exec.
+/// Sets close-on-exec on all descriptors from `first` on.
 pub(crate) fn close_on_exec_from(first: c_uint) -> Result<(), Errno> {
     let flag = libc::CLOSE_RANGE_CLOEXEC;
-    // SAFETY: numbers only, nothing is closed.
+    // SAFETY: no pointers are passed, and nothing is closed.
     check(unsafe { libc::syscall(libc::SYS_close_range, first, c_uint::MAX, flag) }).map(drop)
 }
 
-/// Moves a descriptor to this number, closed on exec.
+/// Duplicates a descriptor to this number, with close-on-exec set.
 pub(crate) fn dup_to(fd: BorrowedFd<'_>, number: RawFd) -> Result<(), Errno> {
     if fd.as_raw_fd() == number {
         return Ok(());
     }
-    // SAFETY: the caller owns the number: it is about to close everything around it.
+    // SAFETY: the caller owns the target number and is about to close the descriptors around it.
     check(unsafe { libc::dup3(fd.as_raw_fd(), number, libc::O_CLOEXEC) }.into()).map(drop)
 }
 
-/// Lends a descriptor that is open for as long as the process lives.
+/// Borrows a descriptor that stays open for the life of the process.
 pub(crate) fn static_fd(number: RawFd) -> BorrowedFd<'static> {
     // SAFETY: used for the standard streams, and for the report descriptor that the stage moved there.
     unsafe { BorrowedFd::borrow_raw(number) }
 }
 
-/// `mount_setattr`: sets and clears attributes of the mount behind `fd`, and its propagation when it is not 0.
+/// Sets and clears attributes of a mount with `mount_setattr`. Also sets `propagation` unless it is 0.
 pub(crate) fn set_mount_attributes(
     fd: BorrowedFd<'_>,
     recursive: bool,
@@ -288,7 +289,7 @@ pub(crate) fn set_mount_attributes(
     change_mount(fd, recursive, [set, clear, propagation, 0])
 }
 
-/// `mount_setattr`: the mount behind `fd` shows the ids of a user namespace for those that are on disk.
+/// ID-maps a mount with a user namespace's mapping, using `mount_setattr`.
 pub(crate) fn idmap_mount(fd: BorrowedFd<'_>, users: BorrowedFd<'_>) -> Result<(), Errno> {
     let users = u64::try_from(users.as_raw_fd()).map_err(|_| Errno::BADF)?;
     change_mount(fd, false, [libc::MOUNT_ATTR_IDMAP, 0, 0, users])
@@ -299,7 +300,7 @@ fn change_mount(fd: BorrowedFd<'_>, recursive: bool, attributes: [u64; 4]) -> Re
     if recursive {
         flags |= libc::AT_RECURSIVE;
     }
-    // SAFETY: the structure has four words, is as long as is said and outlives the call, as does the path.
+    // SAFETY: the array has the layout and size of `struct mount_attr`; it and the path outlive the call.
     let result = unsafe {
         libc::syscall(
             libc::SYS_mount_setattr,
@@ -313,32 +314,30 @@ fn change_mount(fd: BorrowedFd<'_>, recursive: bool, attributes: [u64; 4]) -> Re
     check(result).map(drop)
 }
 
-/// The file that a unix socket is bound to, also one that has been deleted.
+/// Opens the file that a Unix socket is bound to, even if it was deleted.
 pub(crate) fn socket_file(socket: BorrowedFd<'_>) -> Result<OwnedFd, Errno> {
-    /// `SIOCUNIXFILE`
     const SIOCUNIXFILE: u64 = 0x89e0;
-    // SAFETY: numbers only.
+    // SAFETY: no pointers are passed.
     let file = check(unsafe { libc::syscall(libc::SYS_ioctl, socket.as_raw_fd(), SIOCUNIXFILE, 0) })?;
     let file = RawFd::try_from(file).map_err(|_| Errno::BADF)?;
-    // SAFETY: the kernel has made a new descriptor, which nobody else knows.
+    // SAFETY: the kernel returned a new descriptor with no other owner.
     Ok(unsafe { OwnedFd::from_raw_fd(file) })
 }
 
 /// The user namespace that a namespace belongs to.
 #[cfg(test)]
 pub(crate) fn owner_of_namespace(namespace: BorrowedFd<'_>) -> Result<OwnedFd, Errno> {
-    /// `NS_GET_USERNS`
     const NS_GET_USERNS: u64 = 0xb701;
-    // SAFETY: numbers only.
+    // SAFETY: no pointers are passed.
     let owner = check(unsafe { libc::syscall(libc::SYS_ioctl, namespace.as_raw_fd(), NS_GET_USERNS, 0) })?;
     let owner = RawFd::try_from(owner).map_err(|_| Errno::BADF)?;
-    // SAFETY: the kernel has made a new descriptor, which nobody else knows.
+    // SAFETY: the kernel returned a new descriptor with no other owner.
     Ok(unsafe { OwnedFd::from_raw_fd(owner) })
 }
 
-/// Sends any signal, also one without a name, to the process behind the descriptor.
+/// Sends any signal, including real-time signals, through a pidfd.
 pub(crate) fn signal_process(pidfd: BorrowedFd<'_>, signal: c_int) -> Result<(), Errno> {
-    // SAFETY: numbers only; without a structure the kernel fills in the sender.
+    // SAFETY: the only pointer is a null `siginfo`, for which the kernel fills in the sender.
     let result = unsafe {
         libc::syscall(
             libc::SYS_pidfd_send_signal,
@@ -351,9 +350,9 @@ pub(crate) fn signal_process(pidfd: BorrowedFd<'_>, signal: c_int) -> Result<(),
     check(result).map(drop)
 }
 
-/// Whether the kernel knows a system call at all; `call` is made in a way that cannot succeed.
+/// Whether the kernel implements a system call. Probes with invalid arguments and checks for `ENOSYS`.
 pub(crate) fn has_syscall(call: Probe) -> bool {
-    // SAFETY: null pointers and invalid descriptors: the kernel answers with an error before it does anything.
+    // SAFETY: with null pointers and invalid descriptors, each call fails before it has any effect.
     let result = unsafe {
         match call {
             Probe::Clone3 => libc::syscall(libc::SYS_clone3, ptr::null::<u64>(), 0),
@@ -381,7 +380,7 @@ pub(crate) fn has_syscall(call: Probe) -> bool {
     result >= 0 || last_error() != Errno::NOSYS
 }
 
-/// System calls that containers cannot do without.
+/// System calls whose availability is probed at startup.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Probe {
     /// Linux 5.3
@@ -394,11 +393,11 @@ pub(crate) enum Probe {
     CloseRange,
     /// Linux 5.1
     PidfdSendSignal,
-    /// Linux 3.17, may be left out of a kernel.
+    /// Linux 3.17; optional in the kernel configuration.
     Seccomp,
 }
 
-/// A program for a filter of system calls, as the kernel takes it.
+/// A seccomp BPF program.
 #[derive(Debug)]
 pub(crate) struct SeccompFilter(Vec<libc::sock_filter>);
 
@@ -419,12 +418,12 @@ impl SeccompFilter {
         )
     }
 
-    /// Loads it for the calling thread.
+    /// Installs the filter for the calling thread.
     pub(crate) fn load(&self) -> Result<(), Errno> {
         self.load_with(0)
     }
 
-    /// Loads it for all threads of the process at once.
+    /// Installs the filter for all threads of the process.
     pub(crate) fn load_for_all_threads(&self) -> Result<(), Errno> {
         self.load_with(libc::SECCOMP_FILTER_FLAG_TSYNC)
     }
@@ -434,7 +433,7 @@ impl SeccompFilter {
             len: u16::try_from(self.0.len()).map_err(|_| Errno::INVAL)?,
             filter: self.0.as_ptr().cast_mut(),
         };
-        // SAFETY: the program is as long as is said and outlives the call; the kernel copies and checks it.
+        // SAFETY: the program has the stated length and outlives the call; the kernel copies and validates it.
         let result = unsafe {
             libc::syscall(
                 libc::SYS_seccomp,
@@ -443,7 +442,7 @@ impl SeccompFilter {
                 ptr::from_ref(&program),
             )
         };
-        // A number above 0 is a thread that has a filter of its own.
+        // A positive result is the ID of a thread with a conflicting filter.
         match check(result)? {
             0 => Ok(()),
             _ => Err(Errno::SRCH),
@@ -453,14 +452,14 @@ impl SeccompFilter {
 
 /// Strings with the array of pointers that `execve` takes.
 pub(crate) struct CStringArray {
-    /// What the pointers lead to; never changed after they were taken.
+    /// Owns the strings that `pointers` refers to; never modified.
     _strings: Vec<CString>,
     pointers: Vec<*const c_char>,
 }
 
 impl CStringArray {
     pub(crate) fn new(strings: Vec<CString>) -> Self {
-        // The text of a CString stays where it is when the CString itself moves.
+        // A `CString`'s heap buffer does not move when the `CString` does.
         let mut pointers: Vec<*const c_char> = strings.iter().map(|text| text.as_ptr()).collect();
         pointers.push(ptr::null());
         Self {
@@ -476,9 +475,9 @@ impl std::fmt::Debug for CStringArray {
     }
 }
 
-/// Becomes another program; comes back only with the reason why not.
+/// Calls `execve`, which returns only on error.
 pub(crate) fn execute(path: &CStr, arguments: &CStringArray, environment: &CStringArray) -> Errno {
-    // SAFETY: path and both arrays end as they must and live until the call returns, if it does.
+    // SAFETY: the path is NUL-terminated, both arrays are null-terminated, and all outlive the call.
     unsafe {
         libc::execve(
             path.as_ptr(),
@@ -489,22 +488,22 @@ pub(crate) fn execute(path: &CStr, arguments: &CStringArray, environment: &CStri
     last_error()
 }
 
-/// Takes a session keyring of its own that the user may look at and search.
+/// Joins a named session keyring that the user may view, read and search.
 pub(crate) fn join_session_keyring(name: &CStr) -> Result<(), Errno> {
     const JOIN: c_int = 1;
     const SET_PERMISSIONS: c_int = 5;
     /// Everything for the possessor; view, read and search for the user.
     const PERMISSIONS: c_uint = 0x3f0b_0000;
-    // SAFETY: the name ends as it must and outlives the call.
+    // SAFETY: the name is NUL-terminated and outlives the call.
     let ring = check(unsafe { libc::syscall(libc::SYS_keyctl, JOIN, name.as_ptr()) })?;
-    // SAFETY: numbers only.
+    // SAFETY: no pointers are passed.
     check(unsafe { libc::syscall(libc::SYS_keyctl, SET_PERMISSIONS, ring, PERMISSIONS) }).map(drop)
 }
 
-/// Sets a resource limit by the kernel's number.
+/// Sets a resource limit, given its `RLIMIT_*` number.
 pub(crate) fn set_limit(resource: u32, soft: u64, hard: u64) -> Result<(), Errno> {
     let limit = [soft, hard];
-    // SAFETY: two words, which the kernel reads; they outlive the call. There is no old value to be written.
+    // SAFETY: `limit` matches `struct rlimit64` and outlives the call. The old-limit pointer is null.
     let result = unsafe {
         libc::syscall(
             libc::SYS_prlimit64,
@@ -530,17 +529,17 @@ pub fn unmap_large_buffers() {
     }
 }
 
-/// How much of what a unix socket has sent its other end has not read, in bytes of the kernel's memory.
+/// Bytes of kernel memory used by data sent on a Unix socket that the peer has not read yet.
 ///
 /// # Errors
-/// Where the kernel does not tell.
+/// When the kernel does not support `SO_MEMINFO`.
 pub fn unread(socket: impl AsFd) -> io::Result<u32> {
-    /// `SK_MEMINFO_VARS`, and which of them is meant: `SK_MEMINFO_WMEM_ALLOC`.
+    /// The array length `SK_MEMINFO_VARS`, and the index `SK_MEMINFO_WMEM_ALLOC`.
     const VALUES: usize = 9;
     const SENT: usize = 2;
     let mut values = [0_u32; VALUES];
     let mut length = libc::socklen_t::try_from(size_of_val(&values)).unwrap_or_default();
-    // SAFETY: the kernel writes no more than the length, which is that of the values.
+    // SAFETY: the kernel writes at most `length` bytes, the size of `values`.
     let result = unsafe {
         libc::getsockopt(
             socket.as_fd().as_raw_fd(),
@@ -556,12 +555,12 @@ pub fn unread(socket: impl AsFd) -> io::Result<u32> {
 
 /// Drops one capability from the bounding set.
 pub(crate) fn drop_bounding(capability: u32) -> Result<(), Errno> {
-    // SAFETY: numbers only.
+    // SAFETY: no pointers are passed.
     let result = unsafe { libc::prctl(libc::PR_CAPBSET_DROP, c_long::from(capability), 0, 0, 0) };
     check(result.into()).map(drop)
 }
 
-/// Whether the working directory can be reached from the root: one outside has no absolute path.
+/// Whether the working directory is inside the root. Otherwise `getcwd` returns a path that is not absolute.
 pub(crate) fn working_directory_is_inside() -> bool {
     let mut path = [0_u8; PATH_BYTES];
     // SAFETY: the kernel writes at most as many bytes as the buffer has.
@@ -574,13 +573,13 @@ pub(crate) fn working_directory_is_inside() -> bool {
 #[repr(C)]
 pub(crate) struct Instruction {
     pub(crate) code: u8,
-    /// The destination in the low half, the source in the high one.
+    /// The destination register in the low nibble, the source in the high nibble.
     pub(crate) registers: u8,
     pub(crate) offset: i16,
     pub(crate) immediate: i32,
 }
 
-/// Loads a device program and attaches it to a cgroup, beside what others attached.
+/// Loads a BPF device filter and attaches it to a cgroup, alongside any existing programs.
 pub(crate) fn bpf_attach_device_program(
     cgroup: BorrowedFd<'_>,
     program: &[Instruction],
@@ -591,7 +590,7 @@ pub(crate) fn bpf_attach_device_program(
     const ATTACH_CGROUP_DEVICE: u32 = 6;
     const ALLOW_MULTI: u32 = 2;
     let count = u32::try_from(program.len()).map_err(|_| Errno::INVAL)?;
-    // type and count, instructions, licence, then log level, size, buffer and version, all 0.
+    // `bpf_attr`: program type and instruction count, instructions, licence; log level, size, buffer and version are 0.
     let load: [u64; 6] = [
         u64::from(TYPE_CGROUP_DEVICE) | u64::from(count) << 32,
         program.as_ptr().expose_provenance() as u64,
@@ -600,11 +599,11 @@ pub(crate) fn bpf_attach_device_program(
         0,
         0,
     ];
-    // SAFETY: the pointers in the structure lead to what they say, and all of it outlives the call.
+    // SAFETY: the pointers in the struct are valid, and their targets outlive the call.
     let loaded =
         check(unsafe { libc::syscall(libc::SYS_bpf, PROG_LOAD, load.as_ptr(), size_of_val(&load)) })?;
     let number = c_int::try_from(loaded).map_err(|_| Errno::BADF)?;
-    // SAFETY: a new descriptor that nobody else knows.
+    // SAFETY: the kernel returned a new descriptor with no other owner.
     let loaded = unsafe { OwnedFd::from_raw_fd(number) };
     #[allow(clippy::cast_sign_loss, reason = "descriptors are not negative")]
     let attach: [u32; 4] = [
@@ -613,13 +612,13 @@ pub(crate) fn bpf_attach_device_program(
         ATTACH_CGROUP_DEVICE,
         ALLOW_MULTI,
     ];
-    // SAFETY: four words of the size that is said, which outlive the call.
+    // SAFETY: `attach` has the stated size and outlives the call.
     let result = unsafe { libc::syscall(libc::SYS_bpf, PROG_ATTACH, attach.as_ptr(), size_of_val(&attach)) };
     check(result).map(drop)
 }
 
-/// New namespaces for this process; one of processes is only for those that are born later.
+/// Moves this process into new namespaces. A new PID namespace applies only to later children.
 pub(crate) fn unshare(namespaces: Namespaces) -> Result<(), Errno> {
-    // SAFETY: flags only, of namespaces: descriptors and memory stay as they are.
+    // SAFETY: only namespace flags are passed, so descriptors and memory are unaffected.
     check(unsafe { libc::syscall(libc::SYS_unshare, namespaces.0) }).map(drop)
 }

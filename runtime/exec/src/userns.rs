@@ -1,4 +1,4 @@
-//! User namespaces: made by a process that lives only for that, since no process of several threads can take one.
+//! User namespaces. A short-lived helper process creates them, because a multi-threaded process cannot.
 
 use std::fs::{self, File};
 use std::io;
@@ -15,32 +15,32 @@ use crate::netlink::NetworkError;
 use crate::root::{Root, RootLayers};
 use crate::sys::{self, Namespaces};
 
-const CREATE_OPERATION: &str = "making a user namespace";
+const CREATE_OPERATION: &str = "creating a user namespace";
 
-/// Where it is found out whether layers can be shown with other ids; gone when that is known.
+/// Temporary directory for probing ID-mapped mount support.
 const PROBE_DIR: &str = "users-probe";
 
-/// The users of an engine's containers, and what shows layers with them.
+/// The ID mapping of an engine's containers, and a user namespace for ID-mapping their layers.
 #[derive(Debug)]
 pub struct UserRemap {
     map: IdMap,
-    /// Nothing runs in it.
+    /// Used only for ID-mapped mounts; no process runs in it.
     namespace: OwnedFd,
 }
 
-/// Namespaces of a container that is to be.
+/// The user and network namespaces for a new container.
 #[derive(Debug)]
 pub(crate) struct UserAndNetNamespaces {
     pub(crate) users: OwnedFd,
-    /// It belongs to the user namespace, and has nothing but a `lo` that is down.
+    /// Owned by the user namespace. Has only `lo`, which is down.
     pub(crate) network: OwnedFd,
 }
 
 impl UserRemap {
-    /// Finds out whether containers whose layers are below this directory can have these users.
+    /// Creates the user namespace and checks that layers under `directory` can be ID-mapped.
     ///
     /// # Errors
-    /// When the kernel or the file system cannot do it.
+    /// When the kernel or file system does not support ID-mapped mounts.
     pub fn open(map: IdMap, directory: &Path) -> Result<Self, ExecError> {
         let namespace = create(map, Namespaces::USERS)
             .map_err(ExecError::io(CREATE_OPERATION))?
@@ -54,7 +54,8 @@ impl UserRemap {
         };
         let doing = || {
             format!(
-                "showing files of {} with other ids, which containers with users of their own need (Linux 5.19, and a file system that can do it)",
+                "creating an ID-mapped mount of {}, which containers with user namespaces need (Linux 5.19, \
+                 and a file system that supports it)",
                 directory.display()
             )
         };
@@ -69,7 +70,7 @@ impl UserRemap {
     fn probe(&self, dir: &Path) -> Result<(), ExecError> {
         let path = |name: &str| dir.join(name);
         for name in ["lower", "upper", "work"] {
-            fs::create_dir_all(path(name)).map_err(ExecError::path("making", &path(name)))?;
+            fs::create_dir_all(path(name)).map_err(ExecError::path("creating", &path(name)))?;
         }
         let layers = RootLayers {
             lower: vec![path("lower")],
@@ -81,13 +82,13 @@ impl UserRemap {
         Root::mount_idmapped(&layers, self).map(drop)
     }
 
-    /// Users and groups.
+    /// The UID and GID mapping.
     #[must_use]
     pub fn map(&self) -> IdMap {
         self.map
     }
 
-    /// A detached copy of a mount that shows the ids of these users for the lowest ones.
+    /// Creates a detached, ID-mapped bind mount of `path`.
     pub(crate) fn idmapped_mount(&self, path: &Path) -> Result<OwnedFd, Errno> {
         let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
         let mount = open_tree(rustix::fs::CWD, path, flags)?;
@@ -96,10 +97,10 @@ impl UserRemap {
     }
 }
 
-/// Makes a user namespace with these users, and a network namespace that belongs to it.
+/// Creates a user namespace with this mapping, and a network namespace that it owns.
 ///
 /// # Errors
-/// When the kernel refuses.
+/// When a system call fails.
 pub(crate) fn create_with_network(map: IdMap) -> Result<UserAndNetNamespaces, NetworkError> {
     let failed = || NetworkError::kernel(CREATE_OPERATION);
     let (users, network) = create(map, Namespaces::USERS_AND_NETWORK).map_err(failed())?;
@@ -115,7 +116,7 @@ fn create(map: IdMap, namespaces: Namespaces) -> io::Result<(OwnedFd, Option<Own
     map_and_open(holder.pid, map, namespaces)
 }
 
-/// Each map in one write: the kernel takes no second one.
+/// Writes the ID maps and opens the namespaces. The kernel accepts only one write per map.
 fn map_and_open(pid: Pid, map: IdMap, namespaces: Namespaces) -> io::Result<(OwnedFd, Option<OwnedFd>)> {
     let file = |name: &str| format!("/proc/{}/{name}", pid.as_raw_nonzero());
     let line = |range: IdRange| format!("0 {} {}\n", range.first, range.count);
@@ -203,7 +204,10 @@ mod tests {
         let mut holder = sys::NamespaceHolder::new(Namespaces::USERS).unwrap();
         let pid = holder.pid;
         holder = sys::NamespaceHolder::new(Namespaces::USERS).unwrap();
-        assert!(rustix::process::test_kill_process(pid).is_err(), "it has ended");
+        assert!(
+            rustix::process::test_kill_process(pid).is_err(),
+            "the dropped holder has exited"
+        );
         drop(holder);
     }
 

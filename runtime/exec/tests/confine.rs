@@ -1,4 +1,4 @@
-//! What is left to a process that has given up everything: tried by this very executable, started once for each attempt.
+//! Tests what a sandboxed process can still do. This executable re-runs itself once per operation.
 #![allow(
     clippy::print_stdout,
     clippy::print_stderr,
@@ -23,14 +23,13 @@ use nix::unistd::{Pid, Uid, setuid};
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socket, socketpair, sockopt};
 
-/// Nobody's.
+/// An unused UID.
 const USER: u32 = 64_999;
 const GROUP: u32 = 64_998;
 
-/// Descriptors that may be open.
 const MAX_OPEN_FILES: u64 = 20;
 
-/// What comes of an attempt.
+/// The result of an operation in the sandbox.
 #[derive(Debug, PartialEq, Eq)]
 enum Outcome {
     Done(String),
@@ -38,12 +37,12 @@ enum Outcome {
     Killed(i32),
 }
 
-/// How much was given up before the attempt.
+/// How much of the sandbox is applied before the operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SandboxLevel {
-    /// Root and the host.
+    /// Isolated from the host, with privileges dropped.
     Left,
-    /// System calls too.
+    /// With the seccomp filter too.
     Sealed,
 }
 
@@ -55,8 +54,8 @@ fn main() -> ExitCode {
         return attempt(stage, operation, target);
     }
     let cases: [(&str, fn()); 3] = [
-        ("leaving_the_host", isolated_from_host),
-        ("sealed_calls", seccomp_allows_only_socket_io),
+        ("isolated_from_host", isolated_from_host),
+        ("seccomp_allows_only_socket_io", seccomp_allows_only_socket_io),
         (
             "dangerous_syscalls_kill_the_process",
             dangerous_syscalls_kill_the_process,
@@ -72,7 +71,7 @@ fn main() -> ExitCode {
     libtest_mimic::run(&libtest_mimic::Arguments::from_args(), trials.into()).exit_code()
 }
 
-/// Starts this executable, which gives up what `stage` says and tries `what`.
+/// Runs `operation` in a child process at the given sandbox level.
 fn run_sandboxed(stage: SandboxLevel, operation: &str, target: &str) -> Outcome {
     let mut child = Command::new(std::env::current_exe().unwrap())
         .args(["__attempt", &format!("{stage:?}"), operation, target])
@@ -80,7 +79,7 @@ fn run_sandboxed(stage: SandboxLevel, operation: &str, target: &str) -> Outcome 
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
-    // One that has ended by then has not read it.
+    // The child may exit without reading its input.
     drop(child.stdin.take().unwrap().write_all(b"input"));
     let output = child.wait_with_output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
@@ -95,7 +94,7 @@ fn run_sandboxed(stage: SandboxLevel, operation: &str, target: &str) -> Outcome 
 }
 
 fn attempt(stage: &str, operation: &str, target: &str) -> ExitCode {
-    // The file is opened before: what is open stays so.
+    // Open these before entering the sandbox; open descriptors stay usable.
     let own = File::open("/proc/self/exe").unwrap();
     let (near, far) = UnixStream::pair().unwrap();
     berth_exec::drop_privileges(USER, GROUP, MAX_OPEN_FILES).unwrap();
@@ -172,7 +171,7 @@ fn perform(
     Ok(none)
 }
 
-/// Checks attempts of one stage: name, place, what has to come of it.
+/// Checks (operation, target, expected outcome) cases at one sandbox level.
 fn check(stage: SandboxLevel, attempts: &[(&str, &str, Outcome)]) {
     for (operation, target, wanted) in attempts {
         let outcome = run_sandboxed(stage, operation, target);

@@ -1,7 +1,7 @@
-//! Reading tar: every header is read one way only, and what two readers could take differently is refused.
+//! A strict tar reader that rejects headers which different readers could interpret differently.
 //!
-//! The reader is our own because extension headers come from strangers: here they are bounded, their values may be
-//! binary, and numbers have a sign.
+//! It is hand-written because extension headers are untrusted: it limits their size, and supports binary
+//! values and signed numbers.
 
 mod sparse;
 
@@ -13,22 +13,23 @@ pub(crate) use sparse::Sparse;
 
 const BLOCK: usize = 512;
 
-/// The longest name or link target, that of a path in Linux.
+/// Maximum length of a name or link target: Linux's `PATH_MAX`.
 pub(crate) const NAME_LIMIT: usize = 4096;
 
-/// The most bytes of an extension header. It holds names, and attributes of 64 KiB each at most.
+/// Maximum size of an extension header. It holds names, and extended attributes of up to 64 KiB each.
 const EXTENSION_LIMIT: u64 = 1024 * 1024;
 
-/// The first size that the octal digits of a header cannot say; below it an extension has no reason to disagree.
+/// The smallest size that overflows the octal header field. Below it, a PAX size has no reason to differ from
+/// the header's.
 const OCTAL_LIMIT: u64 = 1 << 33;
 
-/// The most records of an extension header: an entry has a handful, and each is compared with all others.
+/// Maximum PAX records per header. Real entries have only a few, and the duplicate check is quadratic.
 const RECORD_LIMIT: usize = 1000;
 
 /// The prefix of extended attributes in PAX records.
 const XATTR_PREFIX: &[u8] = b"SCHILY.xattr.";
 
-/// What an entry is.
+/// The type of a tar entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     File,
@@ -38,7 +39,7 @@ pub(crate) enum Kind {
     BlockDevice,
     Directory,
     Fifo,
-    /// Something that other systems know; it is skipped.
+    /// An unsupported entry type, which is skipped.
     Unknown,
 }
 
@@ -56,24 +57,24 @@ pub(crate) struct Entry {
     pub(crate) size: u64,
     pub(crate) device: (u32, u32),
     pub(crate) attributes: Records,
-    /// Where the content belongs in a file with holes.
+    /// The data layout, if this is a sparse file.
     pub(crate) sparse: Option<Sparse>,
 }
 
-/// An archive that is read from its beginning to its end.
+/// A streaming tar reader.
 #[derive(Debug)]
 pub(crate) struct Archive<R> {
     reader: R,
-    /// Bytes of the content of the current entry that have not been read.
+    /// Unread content bytes of the current entry.
     remaining: u64,
-    /// Bytes behind the content, up to the next block.
+    /// Padding bytes between the content and the next block.
     padding: u64,
 }
 
-/// Pairs of key and value, in the order of the header.
+/// PAX key-value records, in header order.
 type Records = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// What extension headers say about the entry that follows.
+/// The extension headers that apply to the next entry.
 #[derive(Debug, Default)]
 struct Extensions {
     records: Option<Records>,
@@ -90,7 +91,7 @@ impl<R: Read> Archive<R> {
         }
     }
 
-    /// The next entry; what was not read of the one before is skipped.
+    /// Returns the next entry, skipping any unread content of the current one.
     pub(crate) fn next(&mut self) -> Result<Option<Entry>, ArchiveError> {
         let mut extensions = Extensions::default();
         loop {
@@ -141,7 +142,7 @@ impl<R: Read> Archive<R> {
         Content { archive: self }
     }
 
-    /// What was given to `new`.
+    /// Returns the underlying reader.
     pub(crate) fn into_inner(self) -> R {
         self.reader
     }
@@ -154,7 +155,8 @@ impl<R: Read> Archive<R> {
     fn skip(&mut self) -> Result<(), ArchiveError> {
         io::copy(&mut self.content(), &mut io::sink()).map_err(ArchiveError::Read)?;
         let padding = std::mem::take(&mut self.padding);
-        // Docker's client leaves it out behind the last file, with the end, when it has put a Dockerfile into the files of a build.
+        // Tolerate missing padding: Docker's client omits it and the end marker when it appends a Dockerfile
+        // to a build context.
         io::copy(&mut (&mut self.reader).take(padding), &mut io::sink()).map_err(ArchiveError::Read)?;
         Ok(())
     }
@@ -173,7 +175,7 @@ impl<R: Read> Archive<R> {
         Ok(bytes)
     }
 
-    /// The next header; `None` at the end, which is two empty blocks or just the end.
+    /// Reads the next header. Returns `None` at two zero blocks or EOF.
     fn header(&mut self) -> Result<Option<[u8; BLOCK]>, ArchiveError> {
         let Some(header) = self.block()? else {
             return Ok(None);
@@ -184,7 +186,7 @@ impl<R: Read> Archive<R> {
         }
         match self.block()? {
             Some(second) if second.iter().any(|byte| *byte != 0) => {
-                Err(ArchiveError::Header("entries behind an empty block"))
+                Err(ArchiveError::Header("entries after an empty block"))
             }
             Some(_) | None => Ok(None),
         }
@@ -206,7 +208,7 @@ impl<R: Read> Archive<R> {
     }
 }
 
-/// Reads the content of an entry; its end before its size is an error.
+/// Reads an entry's content. EOF before the declared size is an error.
 #[derive(Debug)]
 pub(crate) struct Content<'a, R> {
     archive: &'a mut Archive<R>,
@@ -253,7 +255,7 @@ fn set_once<T>(slot: &mut Option<T>, value: T) -> Result<(), ArchiveError> {
 }
 
 fn check_sum(header: &[u8; BLOCK]) -> Result<(), ArchiveError> {
-    // The sum is made as if its own field were blank.
+    // The checksum is computed with its own field filled with spaces.
     let sum = |field: std::ops::Range<usize>| header[field].iter().map(|byte| u64::from(*byte)).sum::<u64>();
     let found = sum(0..148) + 8 * u64::from(b' ') + sum(156..BLOCK);
     if unsigned(&header[148..156])? == found {
@@ -289,7 +291,9 @@ fn entry(
     )?;
     let kind = kind(header[156], &path);
     if !matches!((&pax_sparse, kind), (PaxSparse::NotSparse, _) | (_, Kind::File)) {
-        return Err(ArchiveError::Header("holes in what is not a file"));
+        return Err(ArchiveError::Header(
+            "a sparse map for an entry that is not a file",
+        ));
     }
     let size = effective_size(record("size"), size)?;
     if size != 0 && !matches!(kind, Kind::File | Kind::Unknown) {
@@ -332,7 +336,7 @@ fn entry(
     Ok((entry, pax_sparse))
 }
 
-/// The length that counts: an extension says it where the digits of a header cannot.
+/// The entry's size. A PAX record supplies it when it does not fit in the header.
 fn effective_size(record: Option<&Vec<u8>>, size: u64) -> Result<u64, ArchiveError> {
     let Some(value) = record else { return Ok(size) };
     let pax_size = decimal(value)?;
@@ -345,7 +349,7 @@ fn effective_size(record: Option<&Vec<u8>>, size: u64) -> Result<u64, ArchiveErr
     Ok(pax_size)
 }
 
-/// One name out of the three places where it can stand; two extensions must agree.
+/// Chooses the name from the PAX record, the GNU long name or the header. The first two must agree.
 fn resolved_name(
     record: Option<&Vec<u8>>,
     long: Option<Vec<u8>>,
@@ -383,7 +387,7 @@ fn header_path(header: &[u8; BLOCK]) -> Vec<u8> {
     path
 }
 
-/// What is in front of the first zero byte.
+/// Truncates at the first NUL byte.
 fn until_nul(mut bytes: Vec<u8>) -> Vec<u8> {
     let end = bytes.iter().position(|byte| *byte == 0).unwrap_or(bytes.len());
     bytes.truncate(end);
@@ -392,7 +396,7 @@ fn until_nul(mut bytes: Vec<u8>) -> Vec<u8> {
 
 fn kind(flag: u8, path: &[u8]) -> Kind {
     match flag {
-        // Before there was a flag for directories, a slash said so.
+        // Old archives mark directories with a trailing slash.
         b'0' | b'\0' | b'7' if path.ends_with(b"/") => Kind::Directory,
         b'0' | b'\0' | b'7' | b'S' => Kind::File,
         b'1' => Kind::HardLink,
@@ -405,13 +409,13 @@ fn kind(flag: u8, path: &[u8]) -> Kind {
     }
 }
 
-const BAD_NUMBER: ArchiveError = ArchiveError::Header("a number that is none, in a header");
+const BAD_NUMBER: ArchiveError = ArchiveError::Header("an invalid number in a header");
 
 fn unsigned(field: &[u8]) -> Result<u64, ArchiveError> {
     u64::try_from(signed(field)?).map_err(|_| ArchiveError::Header("a negative number in a header"))
 }
 
-/// A number is octal digits, or binary with the top bit of its first byte set.
+/// Parses a numeric field: octal, or base-256 if the top bit of the first byte is set.
 fn signed(field: &[u8]) -> Result<i64, ArchiveError> {
     if field[0] & 0x80 != 0 {
         let negative = field[0] & 0x40 != 0;
@@ -449,7 +453,7 @@ fn decimal(value: &[u8]) -> Result<u64, ArchiveError> {
 
 /// Seconds since 1970 with an optional sign and fraction.
 fn time(value: &[u8]) -> Result<(i64, u32), ArchiveError> {
-    /// Digits of a fraction that count.
+    /// Fractional digits kept, for nanosecond precision.
     const DIGITS: usize = 9;
     let (whole, fraction) = match value.iter().position(|byte| *byte == b'.') {
         Some(dot) => (&value[..dot], &value[dot + 1..]),
@@ -475,7 +479,7 @@ fn time(value: &[u8]) -> Result<(i64, u32), ArchiveError> {
     })
 }
 
-/// PAX records: `LENGTH KEY=VALUE\n`, where the length counts all of it.
+/// Parses PAX records, `LENGTH KEY=VALUE\n`, where the length covers the whole record.
 fn records(mut bytes: &[u8]) -> Result<Records, ArchiveError> {
     let mut found = Records::new();
     while !bytes.is_empty() {
@@ -499,12 +503,12 @@ fn records(mut bytes: &[u8]) -> Result<Records, ArchiveError> {
         }
         bytes = &bytes[length..];
     }
-    // An empty value takes a record back; attributes may well be empty.
+    // An empty value cancels a record, except for extended attributes, which may be empty.
     found.retain(|(key, value)| !value.is_empty() || key.starts_with(XATTR_PREFIX));
     Ok(found)
 }
 
-/// Some readers apply global records to entries and some do not: those that matter are refused.
+/// Rejects global PAX records that would affect entries, since only some readers apply them.
 fn reject_global_records(records: &[(Vec<u8>, Vec<u8>)]) -> Result<(), ArchiveError> {
     let matters = |key: &[u8]| {
         matches!(key, b"path" | b"linkpath" | b"size" | b"uid" | b"gid") || key.starts_with(b"GNU.")

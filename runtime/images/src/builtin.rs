@@ -20,7 +20,7 @@ use crate::store::{ConfigDocument, Image, ImageStore};
 use crate::unpack::UnpackedLayer;
 use libraries::Libraries;
 
-/// The executable, or the running program where that was replaced or removed meanwhile.
+/// Returns `executable`, or `/proc/self/exe` if that path no longer exists.
 fn existing_or_self(executable: &Path) -> &Path {
     if executable.exists() {
         executable
@@ -29,11 +29,11 @@ fn existing_or_self(executable: &Path) -> &Path {
     }
 }
 
-/// Puts an executable and all that it needs into one directory: `run`, its loader as `loader`, and the libraries under the
-/// names by which they are looked for. What is there is replaced.
+/// Copies an executable and its dependencies into a directory: the program as `run`, its dynamic loader as
+/// `loader`, and libraries under their lookup names. Replaces existing contents.
 ///
 /// # Errors
-/// When the executable or a library cannot be read, or the disk refuses.
+/// When the executable or a library cannot be read, or a write fails.
 pub fn install_program(executable: &Path, directory: &Path) -> io::Result<()> {
     let executable = existing_or_self(executable);
     let staging = directory.with_extension("new");
@@ -58,12 +58,12 @@ pub fn install_program(executable: &Path, directory: &Path) -> io::Result<()> {
             }
         }
     }
-    // Containers that run have the old one open.
+    // Replace the directory instead of overwriting files that running containers have open.
     crate::erase(directory)?;
     fs::rename(&staging, directory)
 }
 
-/// Where the executable is inside.
+/// The executable's path in the image.
 const EXECUTABLE_PATH: &str = "/bin/berth";
 
 /// The hidden command that serves the greeting.
@@ -71,7 +71,7 @@ const COMMAND: &str = "__hello";
 
 const PORT: &str = "80/tcp";
 
-/// The label that tells from which executable the image was made.
+/// The label that identifies the executable from which the image was built.
 const ORIGIN_LABEL: &str = "berth.origin";
 
 const ACCOUNTS: [(&str, &str); 2] = [
@@ -85,22 +85,22 @@ const ACCOUNTS: [(&str, &str); 2] = [
 const FILE_MODE: u32 = 0o644;
 const PROGRAM_MODE: u32 = 0o755;
 
-/// The built-in image of a store. It is made when somebody first asks for it: few do, and an executable takes its time to
-/// copy and to hash.
+/// A store's built-in image. It is built on first use, since it is rarely needed and copying and hashing the
+/// executable is slow.
 #[derive(Debug)]
 pub(crate) struct Builtin {
     name: Reference,
     executable: PathBuf,
-    /// Whether it has been seen to since this store was opened.
+    /// Whether the image has been checked or built since the store was opened.
     is_built: Mutex<bool>,
 }
 
 impl ImageStore {
-    /// The same store with the built-in image under this name, made from `executable` and the shared libraries of the
-    /// running process, and made again when the executable has changed.
+    /// Registers the built-in image under this name. It is built from `executable` and this process's shared
+    /// libraries, and rebuilt when the executable changes.
     ///
     /// # Errors
-    /// When `reference` is no name for an image.
+    /// When `reference` is not a valid image name.
     pub fn with_builtin(mut self, executable: &Path, reference: &str) -> Result<Self, ImageError> {
         self.builtin = Some(Builtin {
             name: Reference::parse_tag_target(reference)?,
@@ -110,19 +110,19 @@ impl ImageStore {
         Ok(self)
     }
 
-    /// Built-in images of other executables, as each upgrade leaves one: they have lost their name, and nobody made them anew.
+    /// Lists the untagged built-in images of earlier executables; each upgrade leaves one.
     ///
     /// # Errors
     /// As [`ImageStore::list`].
     pub fn outdated_builtins(&self) -> Result<Vec<Image>, ImageError> {
         let mut found = self.list_existing()?;
         found.retain(|image| image.names.is_empty() && image.config.labels.contains_key(ORIGIN_LABEL));
-        // What others made of one has its labels, too, and further steps.
+        // Exclude derived images, which inherit the label but have more history entries.
         found.retain(|image| self.history(&image.id).is_ok_and(|steps| steps.len() == 1));
         Ok(found)
     }
 
-    /// To be called before anybody looks for an image by a text, or without one at all images.
+    /// Builds the built-in image if `text` names it or is `None`. Call this before resolving or listing images.
     pub(crate) fn ensure_builtin_for(&self, text: Option<&str>) -> Result<(), ImageError> {
         let matches_name = |builtin: &&Builtin| {
             text.is_none_or(|text| {
@@ -133,7 +133,7 @@ impl ImageStore {
         let Some(builtin) = self.builtin.as_ref().filter(matches_name) else {
             return Ok(());
         };
-        // After a panic it is made by the next one who asks.
+        // After a panic, the next caller builds the image.
         let mut is_built = builtin.is_built.lock().unwrap_or_else(PoisonError::into_inner);
         if !*is_built {
             ensure(self, existing_or_self(&builtin.executable), &builtin.name)?;
@@ -143,12 +143,12 @@ impl ImageStore {
     }
 }
 
-/// Makes the image unless it is there and was made from the same executable. Another image that somebody gave the name
-/// keeps it.
+/// Builds the image unless it exists and came from the same executable. A user's image with the same name is
+/// not replaced.
 fn ensure(store: &ImageStore, executable: &Path, name: &Reference) -> Result<(), ImageError> {
     let failed = || {
         ImageError::io(format!(
-            "making the image {:?} from {executable:?}",
+            "creating the image {:?} from {executable:?}",
             name.familiar()
         ))
     };
@@ -171,7 +171,7 @@ fn ensure(store: &ImageStore, executable: &Path, name: &Reference) -> Result<(),
     result.map(drop)
 }
 
-/// Changes whenever the file does, without reading it.
+/// A fingerprint of the file's metadata, which detects changes without reading the content.
 fn origin(executable: &Path) -> io::Result<String> {
     let found = fs::metadata(executable)?;
     let mut parts = LengthPrefixedHasher::default();
@@ -203,7 +203,7 @@ fn config(origin: &str, libraries: &Libraries) -> ImageConfig {
     }
 }
 
-/// Fills a layer.
+/// Writes the built-in image's layer.
 fn build_layer(dir: &Path, executable: &Path, libraries: &Libraries) -> io::Result<UnpackedLayer> {
     let mut layer = Layer {
         root: dir.join("diff"),
@@ -248,14 +248,14 @@ impl Layer {
         symlink(target, self.prepare_path(inside)?)
     }
 
-    /// Where a path of the container is in the layer; its directories are made.
+    /// Maps a container path to its path in the layer, creating parent directories.
     fn prepare_path(&mut self, inside: &Path) -> io::Result<PathBuf> {
         let relative = inside.strip_prefix("/").map_err(io::Error::other)?;
         let mut path = self.root.clone();
         for part in relative.parent().into_iter().flat_map(Path::components) {
             path.push(part);
             match fs::create_dir(&path) {
-                // Whatever the daemon's umask is.
+                // Set the mode regardless of the daemon's umask.
                 Ok(()) => fs::set_permissions(&path, fs::Permissions::from_mode(PROGRAM_MODE))?,
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
                 Err(error) => return Err(error),

@@ -1,4 +1,4 @@
-//! Changes to an image's configuration, written as lines of a Dockerfile.
+//! Applies Dockerfile instructions (`ENV`, `CMD` and so on) to an image configuration.
 
 mod lexer;
 
@@ -9,16 +9,16 @@ use crate::dockerfile::json_list;
 use lexer::ShellToken;
 use lexer::{ExpansionScope, single_token, split};
 
-/// The most ports that one range may name.
+/// Maximum number of ports in an `EXPOSE` range.
 const MAX_PORTS_PER_RANGE: usize = 65_536;
 
-/// The shortest time of a health check, in nanoseconds.
+/// Minimum health check interval or timeout, in nanoseconds.
 const MIN_HEALTH_DURATION_NANOS: i64 = 1_000_000;
 
-/// A change that cannot be made.
+/// An invalid image configuration change.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
-    /// No such instruction, or not one for a finished image.
+    /// The instruction is unknown or cannot be applied to an existing image.
     #[error("{0} is not a valid change command")]
     Unknown(String),
     /// The instruction's arguments are missing or wrong.
@@ -26,14 +26,14 @@ pub enum ChangeError {
     Arguments {
         /// The instruction, in upper case.
         instruction: &'static str,
-        /// What is wrong.
+        /// Why the arguments are invalid.
         reason: &'static str,
-        /// What was given.
+        /// The offending input.
         text: String,
     },
 }
 
-/// Makes all changes, in order.
+/// Applies all changes in order.
 pub(crate) fn apply(config: &mut ImageConfig, changes: &[String]) -> Result<(), ChangeError> {
     for line in changes.iter().flat_map(|change| change.lines()) {
         let line = line.trim();
@@ -44,10 +44,11 @@ pub(crate) fn apply(config: &mut ImageConfig, changes: &[String]) -> Result<(), 
     Ok(())
 }
 
-/// Makes one change. Texts may also name `arguments`, `NAME=VALUE`, which go before the image's own variables.
+/// Applies one instruction. Build `arguments` (`NAME=VALUE`) are expanded too, and take precedence over the
+/// image's environment variables.
 ///
 /// # Errors
-/// When the instruction is none for a finished image, or not understood.
+/// If the instruction is malformed or cannot be applied to an existing image.
 pub fn change(
     config: &mut ImageConfig,
     line: &str,
@@ -71,7 +72,7 @@ pub fn change(
         }
         "LABEL" => config.labels.extend(parse_key_values("LABEL", text, scope)?),
         "EXPOSE" => {
-            // A variable may stand for several of them, or for none.
+            // A variable may expand to zero or more ports.
             let args = parse_arg_strings("EXPOSE", text, scope)?;
             for word in args.iter().flat_map(|word| word.split_whitespace()) {
                 expose(&mut config.exposed_ports, word)
@@ -124,37 +125,37 @@ fn invalid_arguments(instruction: &'static str, reason: &'static str, text: &str
     }
 }
 
-/// Splits a text at blanks, as a shell would; variables stand for their values.
+/// Splits at whitespace and expands variables, as a shell would.
 ///
 /// # Errors
-/// When a quote or a brace does not end.
+/// If a quote or brace is unterminated.
 pub fn shell_split(text: &str, variables: &[String], escape: char) -> Result<Vec<String>, &'static str> {
     let tokens = split(text, ExpansionScope { variables, escape })?;
     Ok(tokens.into_iter().map(|word| word.text).collect())
 }
 
-/// A text with the values of its variables in their place.
+/// Expands the variables in `text`.
 ///
 /// # Errors
-/// When a brace does not end.
+/// If a brace is unterminated.
 pub fn expand(text: &str, variables: &[String], escape: char) -> Result<String, &'static str> {
     lexer::expand(text, ExpansionScope { variables, escape })
 }
 
-/// A here-document with the values of its variables in their place.
+/// Expands the variables in a heredoc.
 ///
 /// # Errors
-/// When a brace does not end.
+/// If a brace is unterminated.
 pub fn expand_heredoc(text: &str, variables: &[String]) -> Result<String, &'static str> {
-    // What the file has for its lines is none here.
+    // The Dockerfile's `escape` directive does not apply to heredocs.
     let escape = '\\';
     lexer::expand_heredoc(text, ExpansionScope { variables, escape })
 }
 
-/// What takes a command that is one text.
+/// Default shell for shell-form commands.
 const DEFAULT_SHELL: [&str; 2] = ["/bin/sh", "-c"];
 
-/// A list in JSON is the command itself; anything else goes to the shell.
+/// Parses a command: a JSON array is exec form, anything else is shell form.
 fn parse_command(
     instruction: &'static str,
     text: &str,
@@ -168,7 +169,7 @@ fn parse_command(
     ))
 }
 
-/// The command that has a shell run a text.
+/// Builds the argv that runs `text` in a shell.
 #[must_use]
 pub fn shell_command(text: &str, shell: Option<&[String]>) -> Vec<String> {
     let mut argv = shell.map_or_else(
@@ -202,7 +203,7 @@ fn parse_arg_strings(
         .collect())
 }
 
-/// All of it, with its blanks; it is empty where its variables are.
+/// Parses `text` as a single argument, keeping whitespace. It may expand to an empty string.
 fn parse_single_arg(
     instruction: &'static str,
     text: &str,
@@ -253,7 +254,7 @@ fn set_variable(env: &mut Vec<String>, key: &str, value: &str) {
     }
 }
 
-/// `80`, `53/udp`, `8000-8010/tcp`. A port of the host before it, as in `8080:80`, means nothing for an image.
+/// Adds a port spec such as `80`, `53/udp` or `8000-8010/tcp`. A host port, as in `8080:80`, is ignored.
 fn expose(ports: &mut PathSet, spec: &str) -> Option<()> {
     let spec = spec.rsplit(':').next().unwrap_or(spec);
     let (range, protocol) = spec.split_once('/').unwrap_or((spec, "tcp"));
@@ -279,7 +280,7 @@ fn expose(ports: &mut PathSet, spec: &str) -> Option<()> {
     Some(())
 }
 
-/// A relative path goes on from the one before; `.` and `..` are worked out.
+/// Resolves `path` against the previous working directory and normalizes `.` and `..`.
 fn resolve_workdir(current: &str, path: &str) -> String {
     let absolute = if path.starts_with('/') {
         path.to_owned()
@@ -350,7 +351,7 @@ fn health_check(text: &str) -> Result<HealthConfig, ChangeError> {
     Ok(check)
 }
 
-/// `1m30s`, `1.5s`, in nanoseconds; nothing is looked at more often than each millisecond.
+/// Parses a duration such as `1m30s` or `1.5s` into nanoseconds. It must be zero or at least 1 ms.
 fn parse_health_duration(text: &str) -> Option<i64> {
     berth_wire::duration::nanoseconds(text).filter(|time| *time == 0 || *time >= MIN_HEALTH_DURATION_NANOS)
 }

@@ -1,4 +1,4 @@
-//! Archives without their compression, whichever it is.
+//! Archive decompression with automatic format detection.
 
 use std::io::{self, BufReader, Read};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -10,13 +10,13 @@ use liblzma::stream::{CONCATENATED, Stream};
 use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
 use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
 
-/// Memory for reading xz, in bytes: its highest level takes 65 MiB.
+/// Memory limit of the xz decoder, in bytes. The highest preset needs 65 MiB.
 const XZ_MEMORY_LIMIT: u64 = 256 << 20;
 
-/// Read ahead from the source, which may pause before it gives more.
+/// Input buffer size. The source may stall between reads.
 const INPUT_BUFFER_BYTES: usize = 16 * 1024;
 
-/// Pieces that are inflated before somebody takes them, and their length.
+/// Number and size of the chunks decompressed ahead of the consumer.
 const READ_AHEAD_CHUNKS: usize = 4;
 const CHUNK_BYTES: usize = 256 * 1024;
 
@@ -30,10 +30,10 @@ pub(crate) enum Compression {
     Zstd,
 }
 
-/// A reader of what an archive holds.
+/// A reader of decompressed data.
 pub(crate) type DecompressedReader<'a> = Box<dyn Read + Send + 'a>;
 
-/// Finds out how an archive is compressed, and takes that away.
+/// Detects the compression format and returns a decompressing reader.
 pub(crate) fn decompress<'a>(
     mut source: impl Read + Send + 'a,
 ) -> io::Result<(Compression, DecompressedReader<'a>)> {
@@ -60,20 +60,20 @@ pub(crate) fn decompress<'a>(
     Ok((compression, decoder))
 }
 
-/// The bytes that tell compressions apart; fewer only when there are no more.
+/// Reads the magic bytes that identify the compression format; short only at EOF.
 fn read_magic(source: &mut impl Read) -> io::Result<Vec<u8>> {
-    /// That of xz is the longest.
+    /// xz has the longest magic number.
     const MAX_MAGIC_BYTES: u64 = 6;
     let mut bytes = Vec::new();
     source.take(MAX_MAGIC_BYTES).read_to_end(&mut bytes)?;
     Ok(bytes)
 }
 
-/// Reads zstd, which may come in several frames, some of which say nothing.
+/// A zstd decoder that handles multiple frames and skippable frames.
 struct ZstdReader<R> {
     source: BufReader<R>,
     decoder: FrameDecoder,
-    /// A frame has begun.
+    /// Whether a frame is being decoded.
     in_frame: bool,
 }
 
@@ -86,7 +86,7 @@ impl<R: Read> ZstdReader<R> {
         }
     }
 
-    /// Begins the next frame; false at the end.
+    /// Starts the next frame. Returns false at EOF.
     fn start_frame(&mut self) -> io::Result<bool> {
         use std::io::BufRead as _;
         while !self.source.fill_buf()?.is_empty() {
@@ -127,7 +127,7 @@ impl<R: Read> Read for ZstdReader<R> {
     }
 }
 
-/// Lets `take` read what a thread of its own reads from `source` in the meantime.
+/// Reads `source` on a background thread while `consume` processes the data.
 pub(crate) fn with_read_ahead<T>(
     mut source: impl Read + Send,
     consume: impl FnOnce(ReadAheadReader) -> T,
@@ -150,14 +150,14 @@ fn read_ahead(source: &mut impl Read, sender: &SyncSender<io::Result<Vec<u8>>>) 
             Ok(count) => *count < CHUNK_BYTES,
             Err(_) => true,
         };
-        // Whoever takes them may have seen enough.
+        // The consumer may have stopped early.
         if sender.send(read.map(|_| chunk)).is_err() || is_last {
             return;
         }
     }
 }
 
-/// Reads what a thread has read ahead.
+/// A reader over the chunks sent by the read-ahead thread.
 #[derive(Debug)]
 pub(crate) struct ReadAheadReader {
     chunks: Receiver<io::Result<Vec<u8>>>,

@@ -1,4 +1,4 @@
-//! Files that a build copies from one tree into another.
+//! Copies files between directory trees during a build.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -15,26 +15,26 @@ use crate::extraction::{ExtractOptions, extract, pipe_archive};
 use crate::pack::{PackMode, end_archive, pack_file, pack_filtered};
 use crate::patterns::{IgnoreRules, name_matches};
 
-/// What is copied.
+/// The source of a copy.
 #[derive(Debug)]
 pub enum CopySource {
-    /// What is in a directory.
+    /// The contents of a directory.
     Contents(OwnedFd, CopyFilter),
-    /// A file, link or device of a directory, by its name there, and the name that it gets.
+    /// A file, link or device: parent directory, source name and destination name.
     File(OwnedFd, Vec<u8>, Vec<u8>),
 }
 
-/// What of a directory is copied, by paths below it.
+/// Selects the paths to copy, relative to the source directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CopyFilter {
-    /// Only these, with the directories that they are in; everything if there are none.
+    /// Paths to copy, with their parent directories. Empty means all.
     pub included: Vec<Vec<u8>>,
-    /// Not these, nor what is in them.
+    /// Paths to skip, including their contents.
     pub excluded: Vec<Vec<u8>>,
 }
 
 impl CopyFilter {
-    /// Leaves out what patterns say, in the way of `.dockerignore`.
+    /// Excludes paths that match `.dockerignore`-style patterns.
     ///
     /// # Errors
     /// When the directory cannot be read.
@@ -78,10 +78,10 @@ impl CopySource {
         end_archive(writer)
     }
 
-    /// Copies it into a directory.
+    /// Copies the source into a directory.
     ///
     /// # Errors
-    /// When it cannot be read, or not be written there.
+    /// If reading the source or writing the destination fails.
     pub fn copy(&self, to: OwnedFd, options: ExtractOptions) -> Result<(), ArchiveError> {
         pipe_archive(
             |writer| self.pack(PackMode::Everything, writer),
@@ -90,10 +90,10 @@ impl CopySource {
         )
     }
 
-    /// A digest of names, modes and contents: equal trees have the same, whoever owns them and whenever they were written.
+    /// A digest of file names, modes and contents. Ownership and timestamps are ignored.
     ///
     /// # Errors
-    /// When it cannot be read.
+    /// If the source cannot be read.
     pub fn digest(&self) -> io::Result<String> {
         let mut writer = digest::Writer::new(io::sink());
         self.pack(PackMode::Contents, &mut writer)?;
@@ -101,21 +101,21 @@ impl CopySource {
     }
 }
 
-/// A block of an archive.
+/// Size of a tar block.
 const TAR_BLOCK_BYTES: usize = 512;
 
-/// Where the sum of its first block stands.
+/// Byte range of the checksum field in a tar header.
 const CHECKSUM_FIELD: std::ops::Range<usize> = 148..156;
 
 /// Whether a file is an archive, compressed or not.
 ///
 /// # Errors
-/// When it cannot be read.
+/// If the file cannot be read.
 pub fn is_archive(file: File) -> io::Result<bool> {
     let mut block = [0; TAR_BLOCK_BYTES];
     let read = decompress(file).and_then(|(_, mut plain)| plain.read_exact(&mut block));
     if let Err(error) = read {
-        // What is shorter, or looks compressed and is not, is a file like others.
+        // A file that is too short or fails to decompress is not an archive.
         let format_errors = [
             io::ErrorKind::UnexpectedEof,
             io::ErrorKind::InvalidData,
@@ -135,10 +135,10 @@ pub fn is_archive(file: File) -> io::Result<bool> {
     Ok(stored_sum == Ok(sum))
 }
 
-/// Opens a plain file of a directory; none if it is no such file. No link is followed, and nothing is waited for.
+/// Opens a file without following symlinks or blocking. Returns `None` if it is not a regular file.
 ///
 /// # Errors
-/// When it cannot be opened.
+/// If the file cannot be opened.
 pub fn open_file(parent: &OwnedFd, name: &[u8]) -> io::Result<Option<File>> {
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
     let file = File::from(rustix::fs::openat(parent, name, flags, Mode::empty())?);
@@ -146,10 +146,10 @@ pub fn open_file(parent: &OwnedFd, name: &[u8]) -> io::Result<Option<File>> {
     Ok(is_file.then_some(file))
 }
 
-/// The names in a directory that a pattern fits, in order.
+/// Returns the sorted names of the directory entries that match a glob pattern.
 ///
 /// # Errors
-/// When it cannot be read.
+/// If the directory cannot be read.
 pub fn matching_names(directory: &OwnedFd, pattern: &str) -> io::Result<Vec<OsString>> {
     let mut names = Vec::new();
     for entry in Dir::read_from(directory)? {

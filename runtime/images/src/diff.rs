@@ -1,4 +1,4 @@
-//! What a container has changed: a look at its upper layer, and an image made of it.
+//! Container diff and commit, both based on the overlay upper layer.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -20,60 +20,60 @@ use crate::pack::PackMode;
 use crate::reference::Reference;
 use crate::store::{ConfigDocument, Image, ImageStore};
 
-/// Directories below each other that are looked into; the same as for unpacking.
+/// Maximum directory depth to scan; the same limit as for unpacking.
 const DEPTH_LIMIT: usize = 256;
 
-/// A place for what the engine mounts, never the container's own.
+/// Mount point of the engine's init binary, excluded from diffs and commits.
 const INIT_MOUNT_POINT: &[u8] = b"sbin/.berth-init";
 
-/// One change of a container's files.
+/// A change in a container's filesystem.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DiffEntry {
-    /// Absolute.
+    /// The absolute path.
     pub path: String,
-    /// What became of it.
+    /// The kind of change.
     pub kind: DiffKind,
 }
 
-/// What became of a path.
+/// How a path differs from the image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiffKind {
-    /// The image has it, but not like this.
+    /// Exists in the image and was modified.
     Changed,
-    /// The image does not have it.
+    /// Does not exist in the image.
     Added,
-    /// Only the image has it.
+    /// Exists in the image and was deleted.
     Deleted,
 }
 
-/// An image to be made of a container.
+/// Options for committing a container to an image.
 #[derive(Debug)]
 pub struct CommitOptions<'a> {
     /// The id of the container's image.
     pub image: &'a str,
     /// The container's directory.
     pub container_dir: &'a Path,
-    /// The container's users, if they are not the host's.
+    /// The container's UID/GID mapping, if it uses a user namespace.
     pub ids: Option<IdMapping>,
     /// Name of the image.
     pub reference: Option<&'a str>,
-    /// What its containers take over, before the changes.
+    /// The new image's configuration, before `changes` are applied.
     pub config: ImageConfig,
     /// Instructions of a Dockerfile that change the configuration.
     pub changes: &'a [String],
-    /// What is said about it.
+    /// The commit message.
     pub comment: &'a str,
-    /// Who made it.
+    /// The image's author.
     pub author: &'a str,
-    /// The command that made its files.
+    /// The command that created the layer.
     pub created_by: &'a str,
 }
 
 impl ImageStore {
-    /// What a container has changed of its image, by path.
+    /// Lists a container's filesystem changes relative to its image, sorted by path.
     ///
     /// # Errors
-    /// When the image is not there or the disk refuses.
+    /// If the image does not exist, or on an I/O error.
     pub fn diff(&self, image: &str, container_dir: &Path) -> Result<Vec<DiffEntry>, ImageError> {
         let layers = self.container_layers(image, container_dir)?;
         let failed = ImageError::io(format!("reading the changes in {container_dir:?}"));
@@ -82,10 +82,10 @@ impl ImageStore {
         Ok(entries)
     }
 
-    /// Makes an image of a container: its own image with one more layer.
+    /// Creates an image from a container by adding its changes as a new layer.
     ///
     /// # Errors
-    /// When the name or a change cannot be understood, or the disk refuses. Nothing is kept then.
+    /// If the reference or a change is invalid, or on an I/O error. Nothing is stored in that case.
     pub fn commit(&self, commit: CommitOptions<'_>) -> Result<Image, ImageError> {
         let CommitOptions {
             image,
@@ -120,13 +120,13 @@ impl ImageStore {
     }
 }
 
-/// Opens a directory below another one by a path without `..`, which may be empty: no link on the way is followed, whoever
-/// puts one there meanwhile.
+/// Opens a directory beneath `root`. `path` may be empty and must not contain `..`. Symlinks are never
+/// followed, even if created concurrently.
 ///
 /// # Errors
-/// When there is no such directory, or the path is longer than the kernel takes.
+/// If the directory does not exist or the path exceeds the kernel's length limit.
 pub fn open_dir_beneath(root: &OwnedFd, path: &Path) -> io::Result<OwnedFd> {
-    /// How often it is tried again when a rename elsewhere has disturbed it.
+    /// Maximum attempts when `openat2` races with a rename.
     const MAX_ATTEMPTS: u32 = 16;
     let path = if path.as_os_str().is_empty() {
         Path::new(".")
@@ -144,7 +144,8 @@ pub fn open_dir_beneath(root: &OwnedFd, path: &Path) -> io::Result<OwnedFd> {
     }
 }
 
-/// The container may be at work meanwhile: what goes away is left out, and no link is followed.
+/// Scans the upper layer for changes. The container may be running, so vanished files are skipped and
+/// symlinks are not followed.
 fn scan_upper_layer(upper: &Path, lower: &[PathBuf]) -> io::Result<Vec<DiffEntry>> {
     let root: OwnedFd = fs::File::open(upper)?.into();
     let mut entries = Vec::new();

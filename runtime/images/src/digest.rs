@@ -1,4 +1,4 @@
-//! SHA-256: of what has been read or written, and as text.
+//! SHA-256 digests, and hashing readers and writers.
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -6,13 +6,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use ring::digest::{Context, SHA256};
 
-/// The text form of a digest: `sha256:` and 64 digits.
+/// Hashes `bytes` and returns `sha256:` followed by 64 hex digits.
 pub fn sha256(bytes: &[u8]) -> String {
     digest_string(ring::digest::digest(&SHA256, bytes).as_ref())
 }
 
-/// A SHA-256 that is not finished. A pull spends most of its time here, and ring's is the faster one where the processor
-/// has no instructions for it.
+/// An incremental SHA-256 hasher. Hashing dominates pull time, and `ring` is faster on CPUs without SHA extensions.
 #[derive(Clone)]
 struct Sha256(Context);
 
@@ -48,12 +47,12 @@ fn digest_string(digest: &[u8]) -> String {
     text
 }
 
-/// A hash that takes parts, none of which can run into the next.
+/// Hashes a sequence of length-prefixed parts, so that their boundaries are unambiguous.
 #[derive(Debug, Default)]
 pub(crate) struct LengthPrefixedHasher(Sha256);
 
 impl LengthPrefixedHasher {
-    /// Adds a part with its length.
+    /// Hashes a part, prefixed with its length.
     pub(crate) fn add(&mut self, part: &[u8]) {
         self.0.update(&part.len().to_be_bytes());
         self.0.update(part);
@@ -65,7 +64,7 @@ impl LengthPrefixedHasher {
     }
 }
 
-/// Hashes what is written, and passes it on.
+/// A writer that hashes the data it forwards.
 #[derive(Debug)]
 pub struct Writer<W> {
     inner: W,
@@ -74,7 +73,7 @@ pub struct Writer<W> {
 }
 
 impl<W: Write> Writer<W> {
-    /// One that passes on to `inner`.
+    /// Wraps the writer `inner`.
     pub fn new(inner: W) -> Self {
         Self {
             inner,
@@ -83,7 +82,7 @@ impl<W: Write> Writer<W> {
         }
     }
 
-    /// The digest and the length of what was written, and where it went.
+    /// Returns the digest, the number of bytes written and the inner writer.
     pub fn finish(self) -> (String, u64, W) {
         (self.hash.finish(), self.length, self.inner)
     }
@@ -102,12 +101,12 @@ impl<W: Write> Write for Writer<W> {
     }
 }
 
-/// What has been read of a source so far, told while its reader belongs to somebody else.
+/// A running digest and byte count that stay accessible after the reader has been moved elsewhere.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SharedDigest(Arc<Mutex<(Sha256, u64)>>);
 
 impl SharedDigest {
-    /// Reads `inner` and counts it here.
+    /// Wraps `inner` so that reads update this digest.
     pub(crate) fn reader<R>(&self, inner: R) -> SharedDigestReader<R> {
         SharedDigestReader {
             inner,
@@ -115,14 +114,14 @@ impl SharedDigest {
         }
     }
 
-    /// The digest and the length of all that was read.
+    /// Returns the digest and length of the data read so far.
     pub(crate) fn digest_and_length(&self) -> (String, u64) {
         let state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         (state.0.clone().finish(), state.1)
     }
 }
 
-/// A reader whose bytes are counted elsewhere.
+/// A reader that updates a shared digest and byte count.
 #[derive(Debug)]
 pub(crate) struct SharedDigestReader<R> {
     inner: R,
@@ -139,7 +138,7 @@ impl<R: Read> Read for SharedDigestReader<R> {
     }
 }
 
-/// Hashes what is read through it.
+/// A reader that hashes the data it returns.
 #[derive(Debug)]
 pub(crate) struct Reader<R> {
     inner: R,
@@ -154,7 +153,7 @@ impl<R: Read> Reader<R> {
         }
     }
 
-    /// The digest of what has been read.
+    /// Returns the digest of the data read.
     pub(crate) fn finish(self) -> String {
         self.hash.finish()
     }

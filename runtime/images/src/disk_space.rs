@@ -1,25 +1,25 @@
-//! Room on the disk: what comes from outside ends before containers have none left.
+//! Free space check that stops incoming images before they use up the disk space that containers need.
 
 use std::io;
 use std::os::fd::AsFd;
 
 use rustix::fs::fstatvfs;
 
-/// What stays free, in bytes.
+/// Disk space to keep free, in bytes.
 const MIN_FREE_BYTES: u64 = 1 << 30;
 
-/// The disk is asked for room each time so many bytes were written.
+/// Bytes written between free space checks.
 pub const SPACE_CHECK_INTERVAL_BYTES: u64 = 64 << 20;
 
-/// Looks whether a disk has room for more images.
+/// Checks that the filesystem has enough free space for more image data.
 ///
 /// # Errors
-/// When it has not.
+/// If free space is below the reserve.
 pub fn check_free_space(file: impl AsFd) -> io::Result<()> {
     let stats = fstatvfs(file)?;
     if stats.f_bavail.saturating_mul(stats.f_frsize) >= MIN_FREE_BYTES {
         return Ok(());
     }
-    let reason = "less than 1 GiB is free on the disk of the images, and that stays for containers: remove images or containers";
+    let reason = "less than 1 GiB is free on the image disk, and that is reserved for containers: remove images or containers";
     Err(io::Error::new(io::ErrorKind::StorageFull, reason))
 }

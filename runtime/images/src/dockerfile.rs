@@ -1,5 +1,5 @@
-//! A Dockerfile as it is written: its instructions with their lines, flags and here-documents. What they mean is decided by
-//! whoever carries them out. Pure.
+//! Dockerfile parser: instructions with their line numbers, flags and heredocs. It does no I/O and leaves
+//! interpretation to the builder.
 
 mod here_document;
 mod lines;
@@ -14,54 +14,54 @@ pub use here_document::HereDocument;
 use here_document::read_heredocs;
 use lines::{Lines, parse_directives};
 
-/// The longest text that is read, in bytes.
+/// Maximum Dockerfile size, in bytes.
 pub const MAX_DOCKERFILE_BYTES: usize = 4 << 20;
 
-/// A text that is no Dockerfile.
+/// A Dockerfile parse error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("dockerfile parse error on line {line}: {reason}")]
 pub struct DockerfileError {
-    /// The line, counted from one.
+    /// The 1-based line number.
     pub line: usize,
-    /// What is wrong there.
+    /// The error message.
     pub reason: String,
 }
 
-/// All instructions, in order.
+/// A parsed Dockerfile.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Dockerfile {
-    /// What `# syntax=` names.
+    /// The value of the `# syntax=` directive.
     pub syntax: Option<String>,
-    /// What continues a line, and takes the meaning from a letter.
+    /// The escape and line continuation character.
     pub escape: char,
-    /// There is at least one.
+    /// The instructions, in order. Never empty.
     pub instructions: Vec<Instruction>,
 }
 
-/// One instruction.
+/// A Dockerfile instruction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Instruction {
-    /// Where it begins, counted from one.
+    /// The 1-based number of the instruction's first line.
     pub line: usize,
-    /// Which one it is.
+    /// The keyword, such as `RUN`.
     pub keyword: Keyword,
-    /// `--name=value`, which stand in front of all else; those without a value have none.
+    /// Leading `--name=value` flags. The value is `None` for a bare `--name`.
     pub flags: Vec<(String, Option<String>)>,
-    /// All that follows, in one line.
+    /// The text after the flags, with continuation lines joined.
     pub arguments: String,
-    /// The texts that follow `<<NAME`.
+    /// The heredocs introduced by `<<NAME`.
     pub heredocs: Vec<HereDocument>,
 }
 
 macro_rules! keywords {
     ($($name:ident = $text:literal,)*) => {
-        /// The instructions that there are.
+        /// Dockerfile instruction keywords.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         #[allow(missing_docs, reason = "they are those of the Dockerfile reference")]
         pub enum Keyword { $($name,)* }
 
         impl Keyword {
-            /// In capital letters.
+            /// The keyword in upper case.
             #[must_use]
             pub fn as_str(self) -> &'static str {
                 match self { $(Self::$name => $text,)* }
@@ -107,7 +107,7 @@ impl fmt::Display for Keyword {
 }
 
 impl Keyword {
-    /// Whether flags may stand in front of its arguments.
+    /// Whether the instruction accepts flags.
     fn takes_flags(self) -> bool {
         matches!(
             self,
@@ -115,14 +115,14 @@ impl Keyword {
         )
     }
 
-    /// Whether `<<` begins a text of several lines.
+    /// Whether the instruction accepts heredocs.
     fn accepts_heredocs(self) -> bool {
         matches!(self, Self::Add | Self::Copy | Self::Run)
     }
 }
 
 impl fmt::Display for Instruction {
-    /// As people wrote it, in one line.
+    /// Formats the instruction in Dockerfile syntax, on one line.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.keyword.fmt(formatter)?;
         for (name, value) in &self.flags {
@@ -136,7 +136,7 @@ impl fmt::Display for Instruction {
 }
 
 impl Instruction {
-    /// The arguments if they are a list in JSON.
+    /// The arguments, if they are a JSON array.
     #[must_use]
     pub fn json_arguments(&self) -> Option<Vec<String>> {
         json_list(&self.arguments)
@@ -151,7 +151,7 @@ impl Instruction {
     }
 }
 
-/// A list of strings in JSON, as commands may be written. What follows it means nothing: many put a comment there.
+/// Parses a JSON string array (exec form). Trailing text is ignored, since comments are common there.
 pub(crate) fn json_list(text: &str) -> Option<Vec<String>> {
     json_list_of(text)
 }
@@ -165,15 +165,15 @@ fn json_list_of<T: serde::de::DeserializeOwned>(text: &str) -> Option<Vec<T>> {
     values.next()?.ok()
 }
 
-/// Flags that say nothing without a value.
+/// Flags that require a value.
 const FLAGS_REQUIRING_VALUE: [&str; 9] = [
     "checksum", "chmod", "chown", "exclude", "from", "mount", "network", "platform", "security",
 ];
 
-/// Flags that count each time.
+/// Flags that may be repeated.
 const REPEATABLE_FLAGS: [&str; 2] = ["exclude", "mount"];
 
-/// What is wrong with a flag that follows others.
+/// Returns an error message if a flag lacks its value or is a duplicate.
 fn flag_error(name: &str, value: Option<&str>, previous: &[(String, Option<String>)]) -> Option<String> {
     if value.is_none() && FLAGS_REQUIRING_VALUE.contains(&name) {
         return Some(format!("missing a value on flag: {name}"));
@@ -182,7 +182,7 @@ fn flag_error(name: &str, value: Option<&str>, previous: &[(String, Option<Strin
     is_duplicate.then(|| format!("duplicate flag specified: {name}"))
 }
 
-/// What is wrong with arguments that only look right.
+/// Returns an error message for a JSON array with non-string elements, or a blank `ARG` name.
 fn arguments_error(keyword: Keyword, text: &str, escape: char) -> Option<&'static str> {
     let takes_lists = [Keyword::Add, Keyword::Copy, Keyword::Shell, Keyword::Volume].contains(&keyword)
         || [Keyword::Cmd, Keyword::Entrypoint, Keyword::Run].contains(&keyword);
@@ -197,10 +197,10 @@ fn arguments_error(keyword: Keyword, text: &str, escape: char) -> Option<&'stati
 }
 
 impl Dockerfile {
-    /// Reads it; the text may have been saved by any editor.
+    /// Parses a Dockerfile. A BOM and CRLF line endings are accepted.
     ///
     /// # Errors
-    /// With the line that cannot be understood.
+    /// On a syntax error, with its line number.
     pub fn parse(text: &str) -> Result<Self, DockerfileError> {
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         let directives = parse_directives(text)?;
@@ -227,10 +227,10 @@ impl Dockerfile {
         })
     }
 
-    /// Reads a file, whatever editor has saved it. Only who has made the image, and comments, may be in no encoding that is known.
+    /// Decodes and parses a Dockerfile. Undecodable bytes are allowed only in comments and `MAINTAINER`.
     ///
     /// # Errors
-    /// With the line that cannot be understood.
+    /// On a syntax or encoding error, with its line number.
     pub fn read(bytes: &[u8]) -> Result<Self, DockerfileError> {
         let read = Self::parse(&decode(bytes))?;
         let unknown = read.instructions.iter().find(|instruction| {
@@ -244,7 +244,7 @@ impl Dockerfile {
             Some(instruction) => Err(DockerfileError {
                 line: instruction.line,
                 reason: format!(
-                    "{} has letters that are no UTF-8: save the file as UTF-8",
+                    "{} contains invalid UTF-8: save the file as UTF-8",
                     instruction.keyword
                 ),
             }),
@@ -252,10 +252,10 @@ impl Dockerfile {
         }
     }
 
-    /// Reads one instruction that stands alone with its here-documents, such as a trigger of `ONBUILD`.
+    /// Parses a single instruction and its heredocs, such as an `ONBUILD` trigger.
     ///
     /// # Errors
-    /// When it is none.
+    /// If the text is not a valid instruction.
     pub fn parse_one(text: &str) -> Result<Instruction, DockerfileError> {
         let (first, documents) = text.trim().split_once('\n').unwrap_or((text.trim(), ""));
         parse_instruction(1, first, &mut Lines::new(documents, '\\'), '\\')
@@ -279,7 +279,7 @@ fn parse_instruction(
     let mut flags = Vec::new();
     while let Some(flag) = rest.strip_prefix("--").filter(|_| keyword.takes_flags()) {
         let (flag, after) = split_flag(flag, escape);
-        // `--` alone ends them.
+        // A bare `--` ends the flags.
         rest = after;
         if flag.is_empty() {
             break;
@@ -319,7 +319,7 @@ fn parse_instruction(
     })
 }
 
-/// The text of a flag up to the first blank outside of quotes, without these, and what follows it.
+/// Splits off a flag at the first unquoted whitespace. Returns the unquoted flag and the remaining text.
 fn split_flag(text: &str, escape: char) -> (String, &str) {
     let mut flag = String::new();
     let mut quote = None;

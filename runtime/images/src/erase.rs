@@ -1,4 +1,4 @@
-//! Removing a directory whose content is anybody's: however deep it is, one directory is open at a time.
+//! Recursively removes an untrusted directory tree. The number of open file descriptors does not grow with its depth.
 
 use std::ffi::{CStr, CString};
 use std::io;
@@ -8,15 +8,14 @@ use std::path::Path;
 use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, openat, renameat, unlinkat};
 use rustix::io::Errno;
 
-/// A directory of the same name may stand in the way of one that is moved; the count goes on for ever, this many times
-/// in a row would be somebody playing.
+/// Maximum attempts to find a free name for a moved directory. The name counter keeps increasing, so this
+/// many collisions in a row would be deliberate.
 const MAX_RENAME_ATTEMPTS: u32 = 1000;
 
-/// Removes a directory with all that is in it, however it looks inside; one that is not there is no error. A symlink is
-/// removed, not followed.
+/// Removes a directory tree of any depth. A missing path is not an error. Symlinks are removed, not followed.
 ///
 /// # Errors
-/// When the disk refuses.
+/// On an I/O error.
 pub fn erase(path: &Path) -> io::Result<()> {
     let base = match open(CWD, path) {
         Ok(base) => base,
@@ -25,7 +24,7 @@ pub fn erase(path: &Path) -> io::Result<()> {
         Err(errno) => return Err(errno.into()),
     };
     let mut moved = 0_u32;
-    // Every round takes one level away: the children of its directories come up into the base.
+    // Each pass removes one level and moves the nested directories up into `base`.
     while remove_one_level(&base, &mut moved)? {}
     drop(base);
     std::fs::remove_dir(path)
@@ -36,7 +35,7 @@ fn open(parent: impl std::os::fd::AsFd, name: impl rustix::path::Arg) -> rustix:
     openat(parent, name, flags, Mode::empty())
 }
 
-/// Removes what is in `base`; true when something may be left.
+/// Removes the top level of entries in `base`. Returns true if another pass is needed.
 fn remove_one_level(base: &OwnedFd, moved: &mut u32) -> io::Result<bool> {
     let mut found = false;
     for (name, kind) in entries(base)? {
@@ -101,7 +100,7 @@ mod tests {
         let tree = temp_dir.path().join("tree");
         fs::create_dir(&tree).unwrap();
         let mut directory = open(rustix::fs::CWD, &tree).unwrap();
-        // Deeper than the longest path and than the usual limit of open files.
+        // Deep enough to exceed both `PATH_MAX` and the usual open file limit.
         for _ in 0..3000 {
             mkdirat(&directory, "d", Mode::RWXU).unwrap();
             directory = open(&directory, "d").unwrap();

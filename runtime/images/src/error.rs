@@ -1,4 +1,4 @@
-//! What can go wrong with images, and which kind of failure it is to the one who asked.
+//! Image errors and their classification for API clients.
 
 use std::io;
 use std::path::PathBuf;
@@ -9,34 +9,34 @@ use crate::changes::ChangeError;
 use crate::reference::ReferenceError;
 use crate::store::ImageUser;
 
-/// A failure of the image store.
+/// An image store error.
 #[derive(Debug, thiserror::Error)]
 pub enum ImageError {
-    /// There is no such image; the text names it as docker does.
+    /// The image does not exist. The message matches Docker's.
     #[error("No such image: {0}")]
     NotFound(String),
-    /// The beginning of an id belongs to several images.
+    /// An ID prefix matches several images.
     #[error("multiple IDs found with provided prefix: {0}")]
     Ambiguous(String),
-    /// A name that is not one.
+    /// An invalid image reference.
     #[error(transparent)]
     Reference(#[from] ReferenceError),
-    /// A change that cannot be made to the configuration.
+    /// An invalid configuration change.
     #[error(transparent)]
     Change(#[from] ChangeError),
-    /// The image cannot be removed as asked.
+    /// The reference cannot be removed without force, because a container uses the image.
     #[error(
         "conflict: unable to remove repository reference {reference:?} (must force) - container {container} is using its referenced image {id}"
     )]
     NameInUse {
-        /// The name, as it was asked for.
+        /// The reference as given in the request.
         reference: String,
-        /// The short id of a container that needs the image.
+        /// The short ID of a container that uses the image.
         container: String,
         /// The short id of the image.
         id: String,
     },
-    /// The image cannot be removed while a container needs it.
+    /// The image cannot be removed while a container uses it.
     #[error(
         "conflict: unable to delete {id} ({how}) - image is being used by {state} container {container}",
         how = if *forcible { "must be forced" } else { "cannot be forced" },
@@ -46,9 +46,9 @@ pub enum ImageError {
     InUse {
         /// The short id of the image.
         id: String,
-        /// A container that needs it.
+        /// A container that uses the image.
         user: ImageUser,
-        /// Force would do.
+        /// Whether a forced removal would succeed.
         forcible: bool,
     },
     /// The image has several names.
@@ -59,78 +59,78 @@ pub enum ImageError {
         /// The short id of the image.
         id: String,
     },
-    /// Other images were made of it.
+    /// The image has child images.
     #[error("conflict: unable to delete {id} (cannot be forced) - image has dependent child images")]
     HasChildren {
         /// The short id of the image.
         id: String,
     },
-    /// What should be a digest is none, or of a kind that is not known.
+    /// The digest is malformed or uses an unknown algorithm.
     #[error("invalid digest: {0:?}")]
     Digest(String),
-    /// What came is not an image.
-    #[error("this is no image: {0}")]
+    /// The received data is not a valid image.
+    #[error("invalid image: {0}")]
     InvalidImage(String),
-    /// It is there for others only.
+    /// The image exists only for other platforms.
     #[error("no matching manifest for linux/{0} in the manifest list entries")]
     NoMatchingPlatform(String),
-    /// What came is not what was promised.
-    #[error("{what}: {found} came instead of {wanted}")]
+    /// The received content does not match the expected digest.
+    #[error("{what}: digest mismatch: {found} instead of {wanted}")]
     DigestMismatch {
-        /// What it should be.
+        /// The kind of content that was verified.
         what: &'static str,
-        /// The digest that was promised.
+        /// The expected digest.
         wanted: String,
-        /// The digest of what came.
+        /// The actual digest.
         found: String,
     },
-    /// The archive is refused.
+    /// The archive cannot be unpacked.
     #[error("archive: {0}")]
     Archive(#[from] ArchiveError),
-    /// The directory was written by something that this version does not know.
+    /// The store directory has a format that this version does not support.
     #[error("{path:?} has format {found:?} and was written by a newer berth: start that one")]
     Format {
         /// The directory.
         path: PathBuf,
-        /// What it says about itself.
+        /// The format version found on disk.
         found: String,
     },
-    /// The names of images cannot be read.
+    /// The file of image names is corrupt.
     #[error("{path:?} is damaged: delete it, and the images stay and lose their names")]
     CorruptNamesFile {
         /// The file.
         path: PathBuf,
     },
-    /// The files of a layer are not where they should be.
-    #[error("image {image}: the files of its layer {layer} are missing, {path:?} is not there: {again}")]
+    /// A layer's files are missing from disk.
+    #[error("image {image}: the files of its layer {layer} are missing, {path:?} does not exist: {again}")]
     LayerMissing {
         /// The id of the image.
         image: String,
         /// The digest of the layer.
         layer: String,
-        /// Where its files should be.
+        /// The expected path of the layer.
         path: PathBuf,
-        /// How to get them back.
+        /// Advice on how to restore the layer.
         again: String,
     },
-    /// The disk refused.
+    /// An I/O error.
     #[error("{doing}: {source}")]
     Io {
-        /// What was being done, naming the thing.
+        /// The operation that failed, and its target.
         doing: String,
-        /// The kernel's answer.
+        /// The underlying OS error.
         source: io::Error,
     },
 }
 
-/// What a failure means to the one who asked.
+/// The error category reported to the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ImageErrorKind {
     /// No such image.
     NotFound,
-    /// The request cannot be understood.
+    /// The request is invalid.
     BadRequest,
-    /// The request does not go with what is there.
+    /// The request conflicts with the current state.
     Conflict,
     /// The store or the host is at fault.
     Internal,
@@ -167,7 +167,8 @@ impl ImageError {
         }
     }
 
-    /// Whether what came is at fault: another try with the same bytes ends in the same way. A full disk is no such fault.
+    /// Whether the content itself is invalid, so that retrying with the same bytes would fail again. False
+    /// for host errors such as a full disk.
     #[must_use]
     pub fn is_content_error(&self) -> bool {
         match self {
@@ -176,7 +177,7 @@ impl ImageError {
             | Self::NoMatchingPlatform(_)
             | Self::DigestMismatch { .. } => true,
             Self::Archive(error) => match error {
-                // The kernel has no number for what a decoder says.
+                // Decompression errors have no errno.
                 ArchiveError::Read(source) => source.raw_os_error().is_none(),
                 ArchiveError::Write { source, .. } => !is_host_error(source),
                 ArchiveError::DockerSaveArchive
@@ -199,14 +200,14 @@ impl ImageError {
         }
     }
 
-    /// Names what was being done when the kernel refused.
+    /// Returns a closure that adds the failed operation to an I/O error.
     pub fn io(doing: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
         let doing = doing.into();
         move |source| Self::Io { doing, source }
     }
 }
 
-/// Whether the host cannot take any file just now; other refusals are about a certain one.
+/// Whether the error is host-wide (such as a full disk) rather than specific to one file.
 fn is_host_error(error: &io::Error) -> bool {
     let host_errnos = [
         Errno::NOSPC,
@@ -223,29 +224,29 @@ fn is_host_error(error: &io::Error) -> bool {
             .any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
 }
 
-/// Why an archive is not unpacked.
+/// An error while unpacking an archive.
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
-    /// It cannot be read to its end.
+    /// Reading the archive failed.
     #[error("cannot be read: {0}")]
     Read(#[source] io::Error),
-    /// It was made by `docker save`.
+    /// The archive is `docker save` output, not a root filesystem.
     #[error(
         "it holds images, not the files of one: docker export CONTAINER makes an archive that can be imported"
     )]
     DockerSaveArchive,
-    /// A header of the archive makes no sense.
+    /// A tar header is malformed.
     #[error("{0}")]
     Header(&'static str),
-    /// An entry must not be unpacked.
+    /// An entry is not allowed.
     #[error("entry {path:?} {reason}")]
     EntryRejected {
         /// The entry's name.
         path: String,
-        /// Why.
+        /// Why the entry was rejected.
         reason: &'static str,
     },
-    /// It has more of something than is allowed.
+    /// The archive exceeds a limit.
     #[error("more than {0}")]
     Limit(String),
     /// An entry could not be written.
@@ -253,7 +254,7 @@ pub enum ArchiveError {
     Write {
         /// The entry's name.
         path: String,
-        /// The kernel's answer.
+        /// The underlying OS error.
         source: io::Error,
     },
 }

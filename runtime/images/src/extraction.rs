@@ -1,4 +1,4 @@
-//! Files that go into a directory which is there already: what is copied into a container or a volume.
+//! Extracts files into an existing directory, for copies into a container or volume.
 
 use std::io::{self, PipeReader, Read};
 use std::os::fd::OwnedFd;
@@ -10,27 +10,27 @@ use crate::pack::{PackMode, end_archive, pack_directory};
 use crate::permissions::ChmodSpec;
 use crate::unpack::{ArchiveLimits, UnpackTarget, unpack_files, unpack_into_subdir};
 
-/// How files are put into a directory.
+/// Options for extracting into an existing directory.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ExtractOptions {
-    /// A directory does not take the place of a file.
+    /// Do not replace an existing file with a directory.
     pub keep_files: bool,
-    /// The directory itself stays as it is, whatever the archive says about it.
+    /// Ignore the archive's metadata for the target directory itself.
     pub keep_root: bool,
-    /// Everything belongs to this user and group, whatever the archive says.
+    /// Overrides the UID and GID of all entries.
     pub owner: Option<(u32, u32)>,
-    /// What becomes of the permissions that the archive says.
+    /// Overrides or modifies the mode of all entries.
     pub mode: Option<ChmodSpec>,
-    /// The users of the container that it is for, if they are not the host's.
+    /// The target container's UID/GID mapping, if it uses a user namespace.
     pub ids: Option<IdMapping>,
-    /// Links to directories are followed, below the root of all.
+    /// Follow symlinks to directories, resolving them within the root.
     pub follow_links: bool,
 }
 
-/// Unpacks an archive, plain or gzipped, into a directory. Nothing outside of it is reached: no link is followed.
+/// Extracts a plain or gzipped archive into a directory. Symlinks are not followed, so entries cannot escape it.
 ///
 /// # Errors
-/// When the archive is refused or the disk does not take it; what was unpacked before stays.
+/// If the archive is rejected or a write fails. Files already extracted are kept.
 pub fn extract(
     reader: impl Read + Send,
     directory: OwnedFd,
@@ -45,8 +45,8 @@ pub fn extract(
     .map(drop)
 }
 
-/// Unpacks an archive below a directory of a root file system. Links to directories lead where programs find them: what belongs
-/// into `lib` goes to `usr/lib` where that is meant.
+/// Extracts an archive into a subdirectory of a root filesystem. Directory symlinks resolve as inside the
+/// container, for example `lib` to `usr/lib`.
 ///
 /// # Errors
 /// As [`extract`].
@@ -63,10 +63,11 @@ pub fn extract_in_rootfs(
     unpack_into_subdir(reader, root, subdir, UnpackTarget::ExistingDir(options)).map(drop)
 }
 
-/// Copies all that is in a directory, with the owners that it has on disk, and its own owner, mode and time, to another one that is empty.
+/// Copies a directory tree into an empty directory, preserving on-disk owners and the top directory's owner,
+/// mode and mtime.
 ///
 /// # Errors
-/// When one cannot be read or the other not be written.
+/// If reading the source or writing the destination fails.
 pub fn copy_tree(from: OwnedFd, to: OwnedFd) -> Result<(), ArchiveError> {
     pipe_directory(
         (from, PackMode::Everything, &[], None),
@@ -75,7 +76,7 @@ pub fn copy_tree(from: OwnedFd, to: OwnedFd) -> Result<(), ArchiveError> {
     )
 }
 
-/// Packs a directory in a thread of its own while `unpack` reads the archive; `failed` tells of what cannot be packed.
+/// Archives a directory on a separate thread while `unpack` reads the stream. `failed` converts archiving errors.
 pub(crate) fn pipe_directory<T, E>(
     (directory, mode, skip, ids): (OwnedFd, PackMode, &[&[u8]], Option<IdMapping>),
     unpack: impl FnOnce(PipeReader) -> Result<T, E>,
@@ -88,7 +89,7 @@ pub(crate) fn pipe_directory<T, E>(
     pipe_archive(pack, unpack, failed)
 }
 
-/// The same with whatever writes an archive.
+/// Runs `pack` on a separate thread and pipes its output to `unpack`.
 pub(crate) fn pipe_archive<T, E>(
     pack: impl FnOnce(&mut dyn io::Write) -> io::Result<()> + Send,
     unpack: impl FnOnce(PipeReader) -> Result<T, E>,
@@ -103,12 +104,12 @@ pub(crate) fn pipe_archive<T, E>(
             .join()
             .unwrap_or_else(|_| Err(io::Error::other("packing has failed")));
         match packed {
-            // Whoever reads has stopped first, and knows why.
+            // On `BrokenPipe` the reader stopped first, so its result holds the real cause.
             Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(failed(error)),
             Ok(()) | Err(_) => unpacked,
         }
     })
 }
 
-/// What a pipe of the kernel holds.
+/// The capacity of a kernel pipe buffer.
 const PIPE_BUFFER_BYTES: usize = 64 * 1024;

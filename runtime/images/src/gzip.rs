@@ -1,5 +1,4 @@
-//! Compression by gzip with all processors: what has to be compressed is cut into blocks of the same length, and the result is
-//! one ordinary stream, the same each time.
+//! Parallel gzip: compresses fixed-size blocks on several threads into one standard, deterministic gzip stream.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
@@ -9,31 +8,32 @@ use std::thread;
 use flate2::write::DeflateEncoder;
 use flate2::{Compression, Crc};
 
-/// How much time is spent to make archives shorter: little. They are made while somebody waits.
+/// A fast compression level, because a client is waiting for the result.
 const LEVEL: Compression = Compression::new(2);
 
-/// Compressed on its own. Longer ones make archives hardly shorter; with other ones they would have other digests.
+/// Size of the independently compressed blocks. Larger blocks barely improve the ratio, and changing the size
+/// changes archive digests.
 const BLOCK_BYTES: usize = 256 * 1024;
 
-/// Threads of one archive: more than this are faster than any disk.
+/// Maximum compression threads per archive; more would outrun any disk.
 const MAX_WORKERS: usize = 8;
 
-/// Blocks that each of them has at once, so that none waits for another.
+/// Blocks queued per worker, so that no worker is idle.
 const BLOCKS_PER_WORKER: usize = 2;
 
-/// Magic number, deflate, no name, no time, no level, an unknown system.
+/// The gzip header: magic number, deflate, no file name, no mtime, no extra flags, unknown OS.
 const GZIP_HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff];
 
-/// An empty last block.
+/// An empty final deflate block.
 const FINAL_BLOCK: [u8; 2] = [3, 0];
 
-/// A block that has been compressed.
+/// A compressed block and the CRC of its input.
 struct CompressedBlock {
     bytes: Vec<u8>,
     crc: Crc,
 }
 
-/// A thread that compresses one block after the other.
+/// A compression thread.
 struct Worker {
     blocks: Sender<Vec<u8>>,
     compressed: Receiver<io::Result<CompressedBlock>>,
@@ -42,7 +42,7 @@ struct Worker {
 impl Worker {
     fn start() -> io::Result<Self> {
         let ((blocks, input), (output, compressed)) = (channel::<Vec<u8>>(), channel());
-        // It ends when nobody has blocks for it any more.
+        // The thread exits when its input channel closes.
         thread::Builder::new().name("gzip".to_owned()).spawn(move || {
             let mut encoder = DeflateEncoder::new(Vec::new(), LEVEL);
             for block in input {
@@ -55,24 +55,24 @@ impl Worker {
     }
 }
 
-/// Compresses a block, so that another one can follow.
+/// Compresses a block and sync-flushes it, so that blocks can be concatenated.
 fn compress_block(encoder: &mut DeflateEncoder<Vec<u8>>, block: &[u8]) -> io::Result<CompressedBlock> {
     let mut crc = Crc::new();
     crc.update(block);
     encoder.write_all(block)?;
     encoder.flush()?;
     let bytes = std::mem::take(encoder.get_mut());
-    // The next one must not refer to this one: somebody else may have it.
+    // Reset the dictionary: adjacent blocks may go to different workers, so back-references must not cross blocks.
     encoder.reset(Vec::new())?;
     Ok(CompressedBlock { bytes, crc })
 }
 
-/// Compresses what is written.
+/// A writer that gzip-compresses its input in parallel.
 pub(crate) struct GzipWriter<W> {
     inner: W,
     max_workers: usize,
     workers: Vec<Worker>,
-    /// The numbers of those who have a block, the first block first.
+    /// The worker index of each in-flight block, oldest first.
     in_flight: VecDeque<usize>,
     next_worker: usize,
     block: Vec<u8>,
@@ -80,7 +80,7 @@ pub(crate) struct GzipWriter<W> {
 }
 
 impl<W: Write> GzipWriter<W> {
-    /// Writes to `inner`, beginning with the head.
+    /// Wraps `inner` and writes the gzip header.
     pub(crate) fn new(mut inner: W) -> io::Result<Self> {
         inner.write_all(&GZIP_HEADER)?;
         Ok(Self {
@@ -96,7 +96,7 @@ impl<W: Write> GzipWriter<W> {
         })
     }
 
-    /// Ends the stream. Without it, what was written is not whole.
+    /// Writes the remaining blocks and the gzip trailer. Without this call the stream is truncated.
     pub(crate) fn finish(mut self) -> io::Result<W> {
         if !self.block.is_empty() {
             self.dispatch_block()?;
@@ -110,7 +110,7 @@ impl<W: Write> GzipWriter<W> {
         Ok(self.inner)
     }
 
-    /// Gives the block to the next worker; they take turns.
+    /// Sends the current block to the next worker, round-robin.
     fn dispatch_block(&mut self) -> io::Result<()> {
         if self.in_flight.len() == self.max_workers * BLOCKS_PER_WORKER {
             self.write_oldest_block()?;
@@ -128,7 +128,7 @@ impl<W: Write> GzipWriter<W> {
         Ok(())
     }
 
-    /// Writes the oldest block that is not yet written.
+    /// Waits for the oldest in-flight block and writes it.
     fn write_oldest_block(&mut self) -> io::Result<()> {
         let Some(worker) = self.in_flight.pop_front() else {
             return Ok(());
@@ -143,7 +143,7 @@ impl<W: Write> GzipWriter<W> {
 }
 
 fn worker_failed() -> io::Error {
-    io::Error::other("a thread that compresses has failed")
+    io::Error::other("a compression thread failed")
 }
 
 impl<W: Write> Write for GzipWriter<W> {
@@ -156,7 +156,7 @@ impl<W: Write> Write for GzipWriter<W> {
         Ok(count)
     }
 
-    /// What is in a block that is not full waits for more of it.
+    /// Flushes only the inner writer; a partial block stays buffered.
     fn flush(&mut self) -> io::Result<()> {
         self.inner.flush()
     }
@@ -187,7 +187,7 @@ mod tests {
         for length in [0, 1, BLOCK_BYTES - 1, BLOCK_BYTES, BLOCK_BYTES + 1, text.len()] {
             let (plain, mut found) = (&text[..length], Vec::new());
             let compressed = compress(plain, 1);
-            // This one reads the first stream only, and checks its sum.
+            // `GzDecoder` reads only the first gzip member and verifies its CRC.
             let mut decoder = GzDecoder::new(compressed.as_slice());
             decoder.read_to_end(&mut found).unwrap();
             assert!(found == plain, "{length}");
@@ -195,7 +195,7 @@ mod tests {
             assert!(length < BLOCK_BYTES || compressed.len() < length / 2, "{length}");
             assert!(
                 compressed == self::compress(plain, 3),
-                "{length}: the same bytes on each machine"
+                "{length}: output must not depend on the worker count"
             );
         }
     }

@@ -1,34 +1,34 @@
-//! Owners of files in a container whose users are not the host's.
+//! UID and GID mapping for the files of a container in a user namespace.
 
-/// The capability attribute of a program.
+/// The xattr that holds file capabilities.
 pub(crate) const CAPABILITY_XATTR: &[u8] = b"security.capability";
 
-/// The first word of a capability attribute: its revision in the highest byte, flags below.
+/// The first `u32` of a capability xattr has the revision in its top byte and flags in the rest.
 const REVISION_MASK: u32 = 0xff00_0000;
 const REVISION_2: u32 = 0x0200_0000;
 const REVISION_3: u32 = 0x0300_0000;
 
-/// Bytes of an attribute of revision 2; the next one has four more, which name the root that it is for.
+/// Size of a revision 2 capability xattr. Revision 3 appends four bytes with the namespace's root UID.
 const REVISION_2_BYTES: usize = 20;
 
-/// What belongs to nobody of the container appears under this id; the kernel's own.
+/// The kernel's overflow ID, shown for owners that are not mapped into the container.
 const OVERFLOW_ID: u32 = 65_534;
 
-/// Which users and groups of the host those of a container are: as many as are said, one after the other.
+/// Maps a container's UIDs and GIDs to contiguous ranges on the host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct IdMapping {
-    /// The host's user that is root in the container.
+    /// The host UID of the container's root user.
     pub first_user: u32,
-    /// How many users it has.
+    /// Number of mapped UIDs.
     pub users: u32,
-    /// The host's group that is root's in the container.
+    /// The host GID of the container's root group.
     pub first_group: u32,
-    /// How many groups it has.
+    /// Number of mapped GIDs.
     pub groups: u32,
 }
 
 impl IdMapping {
-    /// The owner of a file as the container sees it.
+    /// Maps a host UID and GID to container IDs.
     pub(crate) fn to_container(self, user: u32, group: u32) -> (u32, u32) {
         let inside = |id: u32, first: u32, count: u32| {
             let id = id.checked_sub(first).filter(|id| *id < count);
@@ -40,7 +40,7 @@ impl IdMapping {
         )
     }
 
-    /// The owner of a file on disk; none when the container has no such user or group.
+    /// Maps a container UID and GID to host IDs. Returns `None` if either is unmapped.
     pub(crate) fn to_host(self, user: u32, group: u32) -> Option<(u32, u32)> {
         let on_disk = |id: u32, first: u32, count: u32| {
             let is_mapped = id < count;
@@ -49,7 +49,7 @@ impl IdMapping {
         on_disk(user, self.first_user, self.users).zip(on_disk(group, self.first_group, self.groups))
     }
 
-    /// An attribute as the container has it: capabilities that its own root has given are those of root.
+    /// Converts a revision 3 capability xattr that belongs to the container's root to plain revision 2.
     pub(crate) fn xattr_to_container(self, name: &[u8], value: &mut Vec<u8>) {
         let root = value.get(REVISION_2_BYTES..).and_then(read_u32_le);
         if name != CAPABILITY_XATTR || root != Some(self.first_user) {
@@ -63,7 +63,7 @@ impl IdMapping {
         }
     }
 
-    /// An attribute as it is on disk: capabilities count for the container's root only.
+    /// Converts a capability xattr to revision 3, so that it applies only in the container's user namespace.
     pub(crate) fn xattr_to_host(self, name: &[u8], value: &mut Vec<u8>) {
         if name != CAPABILITY_XATTR || value.len() != REVISION_2_BYTES {
             return;
@@ -77,7 +77,7 @@ impl IdMapping {
     }
 }
 
-/// The number that a text of four bytes is.
+/// Decodes exactly four bytes as a little-endian `u32`.
 fn read_u32_le(bytes: &[u8]) -> Option<u32> {
     bytes.try_into().ok().map(u32::from_le_bytes)
 }
@@ -129,7 +129,7 @@ mod tests {
         assert_eq!(value, owned);
         IDS.xattr_to_container(CAPABILITY_XATTR, &mut value);
         assert_eq!(value, plain);
-        // Those of another root, other attributes, and what is none at all stay as they are.
+        // Capabilities with a different root UID, other xattrs and malformed values are unchanged.
         let other = [&owned[..20], &7_u32.to_le_bytes()].concat();
         for (name, bytes) in [
             (CAPABILITY_XATTR, other),

@@ -1,5 +1,5 @@
-//! Directories that an archive does not describe: they are there because something is in them, and must not change what
-//! the layers below say of them.
+//! Implicit directories: parents that have no tar entry of their own. They must keep the metadata they have
+//! in lower layers.
 
 use std::fs::File;
 use std::io;
@@ -12,7 +12,7 @@ use rustix::fs::{Gid, Mode, Timespec, Timestamps, Uid, fchmod, fchown, futimens}
 use crate::diff::open_dir_beneath;
 use crate::merged;
 
-/// Gives directories of a layer the owner, the mode and the time that they have in the layers below, the topmost first.
+/// Copies the owner, mode and mtime of `directories` from the lower layers (topmost first).
 pub(crate) fn inherit_metadata(layer: &Path, lower: &[PathBuf], directories: &[PathBuf]) -> io::Result<()> {
     let root: OwnedFd = File::open(layer)?.into();
     for path in directories {
@@ -21,7 +21,7 @@ pub(crate) fn inherit_metadata(layer: &Path, lower: &[PathBuf], directories: &[P
         };
         let directory = match open_dir_beneath(&root, path) {
             Ok(directory) => directory,
-            // A later entry of the archive took its place.
+            // A later archive entry replaced the directory.
             Err(error)
                 if matches!(
                     error.kind(),

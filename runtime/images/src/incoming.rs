@@ -1,4 +1,4 @@
-//! Images from outside: what a manifest names is checked, unpacked, and made visible as a whole.
+//! Ingests pulled and loaded images: verifies and unpacks the layers, then adds the image atomically.
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Read, Write};
@@ -17,7 +17,7 @@ use crate::reference::Reference;
 use crate::store::{ConfigDocument, Image, ImageStore, LayerPin, NewImage};
 use crate::unpack::UnpackedLayer;
 
-/// An image whose layers are still to come, or some of them.
+/// An image being pulled or loaded, whose layers may still be missing.
 #[derive(Debug)]
 pub struct IncomingImage {
     id: String,
@@ -28,23 +28,23 @@ pub struct IncomingImage {
     _pin: LayerPin,
 }
 
-/// A layer of it.
+/// A layer of an image being pulled or loaded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IncomingLayer {
-    /// The digest of its archive without compression, by which it is known here.
+    /// The digest of the uncompressed tar, which identifies the layer in the store.
     pub diff_id: String,
-    /// What names its archive, where a manifest does.
+    /// The layer's blob descriptor, if the image has a manifest.
     pub archive: Option<Descriptor>,
 }
 
 impl IncomingImage {
-    /// The id that the image is going to have.
+    /// The ID that the image will have.
     #[must_use]
     pub fn id(&self) -> &str {
         &self.id
     }
 
-    /// Its layers, the lowest first.
+    /// The image's layers, lowest first.
     #[must_use]
     pub fn layers(&self) -> &[IncomingLayer] {
         &self.layers
@@ -52,11 +52,10 @@ impl IncomingImage {
 }
 
 impl ImageStore {
-    /// Begins an image of its configuration and, where there is one, the manifest that names it. Layers that are there stay
-    /// there from now on.
+    /// Starts ingesting an image from its config and optional manifest. Pins its layers against garbage collection.
     ///
     /// # Errors
-    /// When they are not those of an image, or do not go together.
+    /// If the config or manifest is invalid, or they do not match.
     pub fn start_ingest(
         &self,
         config: Vec<u8>,
@@ -116,16 +115,17 @@ impl ImageStore {
         })
     }
 
-    /// Whether a layer is there, or has to be taken.
+    /// Whether the layer is missing from the store.
     #[must_use]
     pub fn needs_layer(&self, layer: &IncomingLayer) -> bool {
         !self.has_layer(&layer.diff_id)
     }
 
-    /// Unpacks a layer of an image that is expected. `file` is where `archive` comes from; it is kept as what others get.
+    /// Unpacks a layer of an incoming image. `file` is the file that `archive` reads; it is kept for later
+    /// push and save.
     ///
     /// # Errors
-    /// When the archive is refused, is not what was promised, or the disk does not take it.
+    /// If the archive is rejected or its digest does not match, or on an I/O error.
     pub fn ingest_layer(
         &self,
         layer: &IncomingLayer,
@@ -146,7 +146,7 @@ impl ImageStore {
         archive: impl Read + Send,
         file: &Path,
     ) -> Result<(), ImageError> {
-        let failed = || ImageError::io("keeping the archive of a layer");
+        let failed = || ImageError::io("storing a layer archive");
         let blob_digest = SharedDigest::default();
         let (compression, plain) =
             decompress(blob_digest.reader(self.throttled(archive))).map_err(ArchiveError::Read)?;
@@ -168,12 +168,12 @@ impl ImageStore {
             };
             let expected = layer.archive.as_ref().unwrap_or(&actual);
             verify_digest("archive of a layer", &expected.digest, &actual.digest)?;
-            // What is neither compressed nor packed by somebody else can be made again when it is needed.
+            // An uncompressed archive that Berth can reproduce byte for byte need not be stored.
             let is_reproducible = compression == Compression::None
                 && canonical_digest(&temp_dir.join("diff")).map_err(failed())? == layer.diff_id;
             kept = (!is_reproducible).then(|| (file, expected.clone()));
         } else {
-            // What others take is compressed, and in a way that all know.
+            // Store a gzip copy for push and save, since all clients support gzip.
             let mut writer = ArchiveWriter::create(temp_archive).map_err(failed())?;
             let source = TeeReader {
                 source: plain,
@@ -191,10 +191,10 @@ impl ImageStore {
         fs::remove_file(file).map_err(failed())
     }
 
-    /// Makes an image visible, all layers of which are there.
+    /// Adds the image to the store once all its layers are present.
     ///
     /// # Errors
-    /// When a layer is missing or the disk refuses.
+    /// If a layer is missing, or on an I/O error.
     pub fn finish_ingest(&self, incoming: IncomingImage, names: Vec<Reference>) -> Result<Image, ImageError> {
         let IncomingImage {
             document,
@@ -212,7 +212,7 @@ impl ImageStore {
     }
 }
 
-/// What came must be what was promised.
+/// Fails if the actual digest differs from the expected one.
 fn verify_digest(what: &'static str, expected: &str, actual: &str) -> Result<(), ImageError> {
     if expected == actual {
         return Ok(());
@@ -233,7 +233,7 @@ impl ArchiveWriter {
         Ok(Self(GzipWriter::new(digest::Writer::new(file))?))
     }
 
-    /// What names the archive.
+    /// Finishes the archive and returns its descriptor.
     pub(crate) fn finish(self) -> io::Result<Descriptor> {
         let (digest, size, mut file) = self.0.finish()?.finish();
         file.flush()?;
@@ -246,7 +246,7 @@ impl ArchiveWriter {
     }
 }
 
-/// Written to a file at once.
+/// Size of the file write buffer.
 const WRITE_BUFFER_BYTES: usize = 256 * 1024;
 
 impl Write for ArchiveWriter {
@@ -259,7 +259,7 @@ impl Write for ArchiveWriter {
     }
 }
 
-/// Writes a copy of what is read.
+/// A reader that also copies its data to a writer.
 struct TeeReader<'a, R> {
     source: R,
     copy: &'a mut ArchiveWriter,

@@ -1,5 +1,5 @@
-//! The layer on top of every image's: real directories and empty files where the container's own things are mounted.
-//! It hides symlinks that an image may have there.
+//! The init layer, stacked on top of every image. It provides real directories and empty files as mount
+//! points, hiding any symlinks that the image has at those paths.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io;
@@ -18,11 +18,11 @@ const FILES: [&str; 5] = [
 const DIRECTORY_MODE: u32 = 0o755;
 const FILE_MODE: u32 = 0o644;
 
-/// Makes the layer in a directory that is not there yet.
+/// Creates the init layer at `root`, which must not exist.
 pub(crate) fn create(root: &Path) -> io::Result<()> {
     let directory = |path: &Path| {
         DirBuilder::new().mode(DIRECTORY_MODE).create(path)?;
-        // Whatever the daemon's umask is.
+        // Set the mode explicitly to override the daemon's umask.
         fs::set_permissions(path, fs::Permissions::from_mode(DIRECTORY_MODE))
     };
     directory(root)?;

@@ -1,4 +1,4 @@
-//! What layers on top of each other show under a path.
+//! Path lookup in the merged view of overlay layers.
 
 use std::fs::{self, Metadata};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
@@ -6,15 +6,15 @@ use std::path::{Path, PathBuf};
 
 use crate::pack::is_opaque_at;
 
-/// What one layer says about a path.
+/// The result of looking up a path in one layer.
 enum LayerLookup {
     Present(Metadata),
-    /// There is nothing, whatever layers further down have.
+    /// This layer hides the path in all lower layers.
     Hidden,
     Absent,
 }
 
-/// What is seen under a path, without following links; the topmost layer comes first.
+/// Looks up a path in `layers` (topmost first) without following symlinks.
 pub(crate) fn find(layers: &[PathBuf], path: &Path) -> Option<Metadata> {
     for layer in layers {
         match lookup_in_layer(layer, path) {
@@ -46,7 +46,7 @@ fn lookup_in_layer(layer: &Path, path: &Path) -> LayerLookup {
             return LayerLookup::Present(metadata);
         }
         if !metadata.is_dir() {
-            // Not even a link is followed: below it there is nothing of this path.
+            // A non-directory component, even a symlink, hides everything below it.
             return LayerLookup::Hidden;
         }
         is_opaque |= is_opaque_at(&current);

@@ -1,4 +1,4 @@
-//! Images for others: every layer as a compressed archive, and a manifest that names them.
+//! Prepares images for push and save: an archive per layer, and a manifest that references them.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,55 +19,56 @@ use crate::pack::{canonical_digest_and_size, pack_layer};
 use crate::reference::Reference;
 use crate::store::{ImageStore, LayerPin};
 
-/// Says in `archive.json` under which digest others know a layer whose own archive was not kept.
+/// Annotation in `archive.json` with the new diff ID of a layer that was repacked because its original
+/// archive was not kept.
 const REPACKED_DIFF_ID_ANNOTATION: &str = "berth.diff_id";
 
-/// An image as others get it. Its layers stay as long as this is there.
+/// An image prepared for push or save. Its layers are pinned until this is dropped.
 #[derive(Debug)]
 pub struct OutgoingImage {
-    /// Its id here.
+    /// The local image ID.
     pub id: String,
     /// The manifest.
     pub manifest: Vec<u8>,
-    /// What names the manifest.
+    /// The manifest's descriptor.
     pub descriptor: Descriptor,
     /// The configuration.
     pub config: Vec<u8>,
-    /// What names the configuration; its digest is the id that others give the image.
+    /// The config's descriptor. Its digest is the image ID on the receiving side.
     pub config_descriptor: Descriptor,
     /// The layers, the lowest first.
     pub layers: Vec<OutgoingLayer>,
     _pin: LayerPin,
 }
 
-/// A layer of it.
+/// A layer prepared for push or save.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OutgoingLayer {
-    /// What names its archive.
+    /// The descriptor of the layer archive.
     pub archive: Descriptor,
-    /// Where the archive is, or the files that it is written of.
+    /// The path of the archive, or of the directory to generate it from.
     pub path: PathBuf,
 }
 
-/// What becomes of a layer that was made here and has no archive yet.
+/// How to export a locally created layer that has no archive yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum LocalLayerFormat {
-    /// It gets a compressed one, which is kept: registries and those who pull want few bytes.
+    /// Create and store a compressed archive, to keep registry transfers small.
     Compressed,
-    /// Its files are written as they are, as fast as they can be read.
+    /// Stream an uncompressed tar, which is fastest.
     Uncompressed,
 }
 
 impl ImageStore {
-    /// Gets an image ready for a registry. Layers that were made here are packed the first time.
+    /// Prepares an image for a push. Locally created layers are compressed on first use.
     ///
     /// # Errors
-    /// When there is no such image, a layer is missing, or the disk refuses.
+    /// If the image or a layer is missing, or on an I/O error.
     pub fn prepare_push(&self, reference: &str) -> Result<OutgoingImage, ImageError> {
         self.prepare_outgoing(reference, LocalLayerFormat::Compressed)
     }
 
-    /// Gets an image ready to be saved, which packs nothing.
+    /// Prepares an image for saving, without compressing any layer.
     pub(crate) fn prepare_uncompressed(&self, reference: &str) -> Result<OutgoingImage, ImageError> {
         self.prepare_outgoing(reference, LocalLayerFormat::Uncompressed)
     }
@@ -136,7 +137,7 @@ impl ImageStore {
         })
     }
 
-    /// What the files of a layer are as an archive, without writing one.
+    /// Computes the descriptor of a layer's uncompressed tar without writing it to disk.
     fn describe_uncompressed_layer(&self, layer: &str) -> Result<(PathBuf, Descriptor), ImageError> {
         let files = self.diff_dir(layer);
         let found =
@@ -155,10 +156,10 @@ impl ImageStore {
         Ok((files, archive))
     }
 
-    /// Says that a registry has an image under a name, and by which manifest.
+    /// Records the repository digest and manifest of a pushed image.
     ///
     /// # Errors
-    /// When the image is gone or the disk refuses.
+    /// If the image has been removed, or on an I/O error.
     pub fn record_push(&self, outgoing: &OutgoingImage, name: &Reference) -> Result<(), ImageError> {
         let is_same = outgoing.config_descriptor.digest == outgoing.id;
         self.add_digest_reference(
@@ -168,7 +169,7 @@ impl ImageStore {
         )
     }
 
-    /// The manifest by which an image came, if it names just these archives.
+    /// Returns the image's stored manifest that references exactly these layer archives, if any.
     fn matching_manifest(&self, id: &str, layers: &[OutgoingLayer]) -> Option<Vec<u8>> {
         self.manifests_of(id).into_iter().find(|bytes| {
             let manifest: Manifest = serde_json::from_slice(bytes).unwrap_or_default();
@@ -177,7 +178,7 @@ impl ImageStore {
         })
     }
 
-    /// Makes the archives that are missing, as many at once as there are processors.
+    /// Creates the missing layer archives, with one thread per CPU.
     fn pack_missing(&self, layers: &[String]) -> Result<(), ImageError> {
         let missing: Vec<&String> = layers
             .iter()
@@ -228,7 +229,7 @@ impl ImageStore {
     }
 }
 
-/// The kind of a manifest, which old ones of OCI do not say themselves.
+/// The manifest's media type. Old OCI manifests omit it.
 pub(crate) fn media_type(manifest: &Manifest) -> String {
     match manifest.media_type.as_str() {
         "" => OCI_MANIFEST.to_owned(),
@@ -236,7 +237,7 @@ pub(crate) fn media_type(manifest: &Manifest) -> String {
     }
 }
 
-/// The word of OCI for how an archive is compressed.
+/// The OCI media type for a layer's compression.
 fn oci_layer_media_type(layer: &OutgoingLayer) -> &'static str {
     match layer.archive.media_type.as_str() {
         OCI_LAYER_ZSTD => OCI_LAYER_ZSTD,
@@ -245,7 +246,7 @@ fn oci_layer_media_type(layer: &OutgoingLayer) -> &'static str {
     }
 }
 
-/// A manifest for archives: Docker's kind, which all know, unless one of them is not compressed by gzip.
+/// Builds a manifest in the widely supported Docker format, or in OCI format if any layer is not gzip-compressed.
 fn build_manifest(config: &[u8], layers: &mut [OutgoingLayer]) -> (Vec<u8>, String) {
     let needs_oci = layers
         .iter()
@@ -283,7 +284,7 @@ fn build_manifest(config: &[u8], layers: &mut [OutgoingLayer]) -> (Vec<u8>, Stri
     (bytes, kind.to_owned())
 }
 
-/// The configuration with the digests by which others know the layers.
+/// Rewrites the config with the diff IDs of the repacked layers.
 fn rewrite_diff_ids(config: &[u8], repacked_ids: &BTreeMap<String, String>) -> io::Result<Vec<u8>> {
     let mut document: Value = serde_json::from_slice(config)?;
     let layers = document
@@ -311,13 +312,13 @@ impl OutgoingLayer {
         if is_same {
             return Ok(());
         }
-        Err(io::Error::other("a layer is not what it was any more"))
+        Err(io::Error::other("layer contents have changed"))
     }
 }
 
-/// Copies a file that may be as long as it likes.
+/// Streams a file of any size to `writer`.
 fn copy_file(path: &Path, writer: &mut dyn Write) -> io::Result<u64> {
-    /// Whoever takes it gets pieces of this length: for a network more than what `io::copy` has.
+    /// Larger than `io::copy`'s default buffer, which is too small for network writes.
     const CHUNK_BYTES: usize = 256 * 1024;
     io::copy(
         &mut BufReader::with_capacity(CHUNK_BYTES, fs::File::open(path)?),

@@ -1,4 +1,4 @@
-//! Writing archives: a tree of files, walked by file descriptors, as a tar stream with PAX records where they are needed.
+//! Tar writer: walks a directory tree through file descriptors and adds PAX records where needed.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -15,40 +15,40 @@ use rustix::io::Errno;
 use crate::digest;
 use crate::id_map::{CAPABILITY_XATTR, IdMapping};
 
-/// The deepest directory that is gone into; the same as for unpacking.
+/// Maximum directory depth; the same limit as for unpacking.
 const DEPTH_LIMIT: usize = 256;
 
-/// Bytes of the names and of one value of extended attributes; what is longer is left out.
+/// Maximum size of the xattr name list and of each value. Larger ones are omitted.
 const MAX_XATTR_BYTES: usize = 64 * 1024;
 
-/// Copied at once from a file.
+/// Size of the file copy buffer.
 const COPY_BUFFER_BYTES: usize = 128 * 1024;
 
 const TAR_BLOCK_BYTES: usize = 512;
 
-/// The highest number that eleven octal digits hold, plus one.
+/// The smallest value that does not fit an 11-digit octal tar header field.
 const OCTAL_LIMIT: u64 = 1 << 33;
 
 const OPAQUE_XATTR: &[u8] = b"trusted.overlay.opaque";
 
-/// How a tree is taken.
+/// How a directory tree is archived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PackMode {
-    /// With everything that is mounted in it.
+    /// Descend into mount points.
     Everything,
-    /// What is mounted in it appears as an empty file or directory.
+    /// Archive mount points as empty files or directories.
     OneFileSystem,
-    /// The upper layer of an overlay: what it hides becomes whiteouts.
+    /// An overlay upper layer: deletions become whiteout entries.
     Layer,
-    /// With everything, but without owners and times: to compare trees.
+    /// Like `Everything`, but without owners and timestamps, for comparing trees.
     Contents,
 }
 
-/// Writes a directory and all that is in it below `prefix`, without the two blocks that end an archive. `skip` takes paths
-/// below the directory that are left out. With `ids` owners are written as the container sees them.
+/// Archives a directory recursively under `prefix`, without the end-of-archive marker. `skip` lists relative
+/// paths to exclude. With `ids`, owners are mapped to container IDs.
 ///
 /// # Errors
-/// When the tree cannot be read or the writer does not take more.
+/// If reading the tree or writing the output fails.
 pub fn pack_directory(
     directory: OwnedFd,
     prefix: &[u8],
@@ -67,7 +67,7 @@ pub fn pack_directory(
         links: BTreeMap::new(),
         buffer: vec![0; COPY_BUFFER_BYTES],
     };
-    // A root has no entry of its own: its name would be the host's.
+    // Without a prefix the root gets no entry, since its only name is the host's directory name.
     if !prefix.is_empty() {
         packer.tar_header(
             &[prefix, b"/"].concat(),
@@ -80,8 +80,8 @@ pub fn pack_directory(
     packer.directory(&directory, prefix, b"", 0)
 }
 
-/// Writes what is in a directory as [`pack_directory`] does without a prefix, but of all that is there only what paths of `only`
-/// name, with the directories that it is in; everything if there are none.
+/// Like [`pack_directory`] without a prefix, but restricted to the paths in `only` and their parent
+/// directories. An empty `only` selects everything.
 pub(crate) fn pack_filtered(
     directory: &OwnedFd,
     mode: PackMode,
@@ -100,7 +100,7 @@ pub(crate) fn pack_filtered(
     packer.directory(directory, b"", b"", 0)
 }
 
-/// Writes one file, link or device of a directory under another name.
+/// Archives a single file, link or device as `entry_name`.
 ///
 /// # Errors
 /// As [`pack_directory`].
@@ -123,12 +123,12 @@ pub fn pack_file(
     packer.write_entry(parent, name, entry_name, b"", 0)
 }
 
-/// The digest of the archive that a layer's directory becomes here. It has the same bytes each time.
+/// The digest of the deterministic tar that Berth generates from a layer directory.
 pub(crate) fn canonical_digest(directory: &Path) -> io::Result<String> {
     canonical_digest_and_size(directory).map(|(digest, _)| digest)
 }
 
-/// The same with the length of that archive.
+/// The digest and size of the deterministic tar generated from a layer directory.
 pub(crate) fn canonical_digest_and_size(directory: &Path) -> io::Result<(String, u64)> {
     let mut writer = digest::Writer::new(io::sink());
     pack_layer(directory, &mut writer)?;
@@ -149,10 +149,10 @@ pub(crate) fn pack_layer(directory: &Path, writer: &mut dyn Write) -> io::Result
     end_archive(writer)
 }
 
-/// Ends an archive.
+/// Writes the end-of-archive marker and flushes.
 ///
 /// # Errors
-/// When the writer does not take more.
+/// If writing fails.
 pub fn end_archive(writer: &mut dyn Write) -> io::Result<()> {
     writer.write_all(&[0; 2 * TAR_BLOCK_BYTES])?;
     writer.flush()
@@ -162,10 +162,10 @@ struct Packer<'a> {
     writer: &'a mut dyn Write,
     mode: PackMode,
     skip: &'a [&'a [u8]],
-    /// What is written, unless it is empty.
+    /// Paths to include; empty means all.
     only: &'a [&'a [u8]],
     ids: Option<IdMapping>,
-    /// The first name of each file that has several.
+    /// The first archived name of each hard-linked file, by device and inode.
     links: BTreeMap<(u64, u64), Vec<u8>>,
     buffer: Vec<u8>,
 }
@@ -199,7 +199,7 @@ impl Packer<'_> {
         Ok(())
     }
 
-    /// Whether a path leads to something that is written, or is in it.
+    /// Whether a path is an included path, or an ancestor or descendant of one.
     fn is_included(&self, path: &[u8]) -> bool {
         let is_in = |inner: &[u8], outer: &[u8]| {
             let rest = inner.strip_prefix(outer);
@@ -218,7 +218,7 @@ impl Packer<'_> {
         depth: usize,
     ) -> io::Result<()> {
         let stat = match statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) {
-            // It has gone meanwhile.
+            // The file was removed concurrently.
             Err(Errno::NOENT) => return Ok(()),
             stat => stat?,
         };
@@ -256,16 +256,16 @@ impl Packer<'_> {
             kind @ (FileType::CharacterDevice | FileType::BlockDevice | FileType::Fifo) => {
                 self.tar_header(entry_name, b"", &stat, kind, &[])
             }
-            // No archive has them.
+            // Tar cannot represent sockets.
             FileType::Socket | FileType::Unknown => Ok(()),
         }
     }
 
-    /// Never through a link, and by no mount that is not to be seen.
+    /// Opens an entry without following symlinks or, in `OneFileSystem` mode, crossing mounts.
     fn open(&self, parent: &OwnedFd, name: &[u8], flags: OFlags) -> rustix::io::Result<OwnedFd> {
         let mut resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
         resolve.set(ResolveFlags::NO_XDEV, self.mode == PackMode::OneFileSystem);
-        // What waits for a writer must not hold anybody up.
+        // `O_NONBLOCK` keeps a FIFO from blocking the open.
         let flags =
             flags | OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
         openat2(parent, name, flags, Mode::empty(), resolve)
@@ -305,7 +305,7 @@ impl Packer<'_> {
         self.write_content(opened, size(&stat))
     }
 
-    /// Exactly as many bytes as the head has promised, whatever becomes of the file meanwhile.
+    /// Writes exactly the size declared in the header, truncating or zero-padding if the file changes meanwhile.
     fn write_content(&mut self, file: OwnedFd, size: u64) -> io::Result<()> {
         let mut file = File::from(file).take(size);
         let mut remaining = size;
@@ -334,7 +334,7 @@ impl Packer<'_> {
         self.writer.write_all(padding(size))
     }
 
-    /// What is found, with the owner that the container sees.
+    /// Returns `stat` with the owner mapped to container IDs. `Contents` mode clears the owner and mtime.
     fn normalize_stat(&self, stat: &Stat) -> Stat {
         let mut stat = *stat;
         if let Some(ids) = self.ids {
@@ -347,7 +347,7 @@ impl Packer<'_> {
         stat
     }
 
-    /// What is mounted somewhere may be the host's; the place for it is root's of the container.
+    /// A mounted file may have a host owner, so attribute the mount point to the container's root.
     fn mount_point_stat(&self, stat: &Stat) -> Stat {
         let mut stat = *stat;
         if let Some(ids) = self.ids {
@@ -363,7 +363,7 @@ impl Packer<'_> {
         self.writer.write_all(&block)
     }
 
-    /// What hides something says nothing else: it has neither owner nor time.
+    /// Writes a whiteout entry, with no owner or timestamp.
     fn whiteout(&mut self, entry_name: &[u8], stat: &Stat) -> io::Result<()> {
         let mut mark = *stat;
         (mark.st_mode, mark.st_rdev) = (0, 0);
@@ -374,7 +374,7 @@ impl Packer<'_> {
             .write_all(&header(entry_name, b"", &HeaderFields::from(&mark), b'0', 0))
     }
 
-    /// A file without content, with the owner and time of something else.
+    /// Writes an empty file with the owner and mtime from `stat`.
     fn write_empty_file(&mut self, entry_name: &[u8], stat: &Stat) -> io::Result<()> {
         let stat = &self.normalize_stat(stat);
         self.pax_records(entry_name, b"", stat, 0, &[])?;
@@ -412,7 +412,7 @@ impl Packer<'_> {
         self.writer.write_all(&block)
     }
 
-    /// A PAX header for what the plain one cannot hold.
+    /// Writes a PAX header for values that do not fit the ustar header.
     fn pax_records(
         &mut self,
         entry_name: &[u8],
@@ -454,10 +454,10 @@ impl Packer<'_> {
     }
 }
 
-/// Bytes of a name in a plain header.
+/// Size of the name field in a ustar header.
 const MAX_NAME_BYTES: usize = 100;
 
-/// The highest number that seven octal digits hold.
+/// The largest UID or GID that fits a 7-digit octal ustar field.
 const MAX_USTAR_ID: u32 = 0o7_777_777;
 
 fn size(stat: &Stat) -> u64 {
@@ -471,7 +471,7 @@ fn join(path: &[u8], name: &[u8]) -> Vec<u8> {
     [path, b"/", name].concat()
 }
 
-/// `length key=value`, the length of all of it.
+/// Appends a PAX record `length key=value`. The length includes its own digits.
 fn push_pax_record(records: &mut Vec<u8>, key: &[u8], value: &[u8]) {
     let rest = key.len() + value.len() + 3;
     let mut length = rest + 1;
@@ -486,7 +486,7 @@ fn push_pax_record(records: &mut Vec<u8>, key: &[u8], value: &[u8]) {
     records.push(b'\n');
 }
 
-/// What a plain header says besides names, kind and length.
+/// The ustar header fields other than names, type and size.
 #[derive(Debug, Clone, Copy, Default)]
 struct HeaderFields {
     mode: u32,
@@ -506,7 +506,7 @@ impl From<&Stat> for HeaderFields {
     }
 }
 
-/// What stands in front of a plain file of an archive that is written piece by piece; its name is short.
+/// Builds the tar header for a regular file whose content is streamed afterwards. The name must fit a ustar header.
 pub(crate) fn file_header(name: &str, size: u64) -> Vec<u8> {
     let fields = HeaderFields {
         mode: 0o644,
@@ -530,10 +530,10 @@ pub(crate) fn file_header(name: &str, size: u64) -> Vec<u8> {
     bytes
 }
 
-/// Writes a text as a plain file of an archive; its name is short.
+/// Archives a string as a regular file. The name must fit a ustar header.
 ///
 /// # Errors
-/// When the writer does not take more.
+/// If writing fails.
 pub fn pack_text(name: &str, text: &str, writer: &mut dyn Write) -> io::Result<()> {
     let size = text.len() as u64;
     writer.write_all(&file_header(name, size))?;
@@ -541,10 +541,10 @@ pub fn pack_text(name: &str, text: &str, writer: &mut dyn Write) -> io::Result<(
     writer.write_all(padding(size))
 }
 
-/// The same with an owner, a group and permission bits. A name that is longer than a plain header takes is refused.
+/// Like [`pack_text`], with an owner, group and mode. Rejects names that do not fit a ustar header.
 ///
 /// # Errors
-/// When the writer does not take more, or the name is too long.
+/// If writing fails or the name is too long.
 pub fn pack_text_as(
     name: &str,
     text: &str,
@@ -568,7 +568,7 @@ pub fn pack_text_as(
     writer.write_all(padding(size))
 }
 
-/// What follows the content of a file, up to the next block.
+/// The zero padding after a file's content, up to the next tar block.
 pub(crate) fn padding(size: u64) -> &'static [u8] {
     let over = usize::try_from(size % TAR_BLOCK_BYTES as u64).unwrap_or_default();
     if over == 0 {
@@ -617,7 +617,7 @@ fn header(
     block
 }
 
-/// Capabilities of programs, and what users have set.
+/// Reads the xattrs to archive: file capabilities and `user.*`.
 fn read_xattrs(file: BorrowedFd<'_>) -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut names = vec![0; MAX_XATTR_BYTES];
     let Ok(length) = flistxattr(file, names.as_mut_slice()) else {
@@ -633,7 +633,7 @@ fn read_xattrs(file: BorrowedFd<'_>) -> Vec<(Vec<u8>, Vec<u8>)> {
         Some((name.to_vec(), value))
     };
     let mut names: Vec<&[u8]> = names[..length].split(|byte| *byte == 0).filter(kept).collect();
-    // The kernel tells them in any order.
+    // `flistxattr` returns names in no particular order.
     names.sort_unstable();
     names.into_iter().filter_map(value).collect()
 }
@@ -643,7 +643,7 @@ fn is_opaque(directory: &OwnedFd) -> bool {
     matches!(fgetxattr(directory, OPAQUE_XATTR, value.as_mut_slice()), Ok(1)) && value == *b"y"
 }
 
-/// Whether a directory at a path hides what lower layers have in it.
+/// Whether a directory is marked opaque, hiding its contents in lower layers.
 pub(crate) fn is_opaque_at(path: &Path) -> bool {
     let mut value = [0; 1];
     matches!(getxattr(path, OPAQUE_XATTR, value.as_mut_slice()), Ok(1)) && value == *b"y"

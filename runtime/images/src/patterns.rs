@@ -1,47 +1,47 @@
-//! Patterns of paths as Dockerfiles and `.dockerignore` have them, read as Go reads them. Pure.
+//! Glob patterns for Dockerfiles and `.dockerignore`, with Go's matching rules. No I/O.
 
 use std::iter::Peekable;
 use std::str::Chars;
 
-/// Why a text is no pattern.
+/// A glob syntax error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum PatternError {
-    /// Brackets that do not end.
-    #[error("its [ has no ] behind it")]
+    /// An unclosed `[`.
+    #[error("unclosed [")]
     UnclosedBracket,
-    /// Brackets around nothing that makes sense.
-    #[error("a letter is missing between its [ and ]")]
+    /// An empty character class or incomplete range.
+    #[error("missing character between [ and ]")]
     InvalidClass,
-    /// A backslash before nothing.
-    #[error("nothing follows its last backslash")]
+    /// The pattern ends in a backslash.
+    #[error("trailing backslash")]
     TrailingBackslash,
-    /// An exclamation mark before nothing.
-    #[error("no path follows its !")]
+    /// A `!` with no pattern after it.
+    #[error("missing path after !")]
     EmptyNegation,
 }
 
-/// A line of `.dockerignore` that cannot be understood. What it was to leave out is not known, so nothing may be built.
+/// An invalid `.dockerignore` line. It fails the build, because the files it was meant to exclude are unknown.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("line {line}: {text:?} is no pattern: {reason}")]
+#[error("line {line}: {text:?} is not a valid pattern: {reason}")]
 pub struct IgnoreError {
-    /// Which line; the first is 1.
+    /// The 1-based line number.
     pub line: usize,
-    /// What it says.
+    /// The text of the line.
     pub text: String,
-    /// What is wrong.
+    /// The syntax error.
     pub reason: PatternError,
 }
 
-/// What stands for letters of a name.
+/// An element of a parsed glob pattern.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum GlobToken {
-    /// Any number of them.
+    /// `*`: any number of characters.
     Star,
-    /// Any one.
+    /// `?`: any single character.
     Any,
-    /// This one.
+    /// A literal character.
     Literal(char),
-    /// One of some ranges, or one of no such range.
+    /// A character class such as `[a-z]`, optionally negated.
     Class {
         ranges: Vec<(char, char)>,
         is_negated: bool,
@@ -61,7 +61,7 @@ impl GlobToken {
     }
 }
 
-/// Reads `*`, `?`, `[a-z]`, `[^a]`, and a backslash before what is meant as it stands.
+/// Parses `*`, `?`, `[a-z]`, `[^a]` and backslash escapes.
 fn parse_glob(pattern: &str) -> Result<Vec<GlobToken>, PatternError> {
     let mut chars = pattern.chars().peekable();
     let mut tokens = Vec::new();
@@ -77,7 +77,7 @@ fn parse_glob(pattern: &str) -> Result<Vec<GlobToken>, PatternError> {
     Ok(tokens)
 }
 
-/// What follows an opening bracket, up to the closing one.
+/// Parses a character class, starting after the `[`.
 fn parse_class(chars: &mut Peekable<Chars<'_>>) -> Result<GlobToken, PatternError> {
     let is_negated = chars.next_if_eq(&'^').is_some();
     let mut ranges = Vec::new();
@@ -102,9 +102,10 @@ fn parse_range_endpoint(chars: &mut Peekable<Chars<'_>>) -> Result<char, Pattern
     }
 }
 
-/// Whether a pattern fits a name.
+/// Whether a parsed glob matches a name.
 fn glob_matches(mut pattern: &[GlobToken], mut name: &[char]) -> bool {
-    // What follows the last star, and the first letter that it may not have taken. Only that one is ever moved.
+    // Backtracking state: the pattern after the last `*`, and the input it has not consumed. Only the last
+    // `*` is ever retried.
     let mut star = None;
     loop {
         if let Some((GlobToken::Star, rest)) = pattern.split_first() {
@@ -127,26 +128,26 @@ fn glob_matches(mut pattern: &[GlobToken], mut name: &[char]) -> bool {
     }
 }
 
-/// Whether a pattern fits a name. What is no pattern fits none.
+/// Whether a glob matches a name. An invalid pattern matches nothing.
 pub(crate) fn name_matches(pattern: &str, name: &str) -> bool {
     let name: Vec<char> = name.chars().collect();
     parse_glob(pattern).is_ok_and(|pattern| glob_matches(&pattern, &name))
 }
 
-/// Whether a text is more than a name.
+/// Whether `text` contains glob metacharacters.
 #[must_use]
 pub fn is_pattern(text: &str) -> bool {
     text.contains(['*', '?', '['])
 }
 
-/// Whether a path fits a pattern, part by part; `**` stands for any number of parts.
+/// Matches a path against a glob, component by component. `**` matches any number of components.
 fn path_matches(pattern: &[Vec<GlobToken>], path: &[Vec<char>]) -> bool {
     match (pattern.split_first(), path.split_first()) {
         (None, None) => true,
-        // `logs/**` is what is in the directory, and not the directory.
+        // `logs/**` matches the directory's contents, not the directory itself.
         (Some((first, [])), _) if *first == [GlobToken::Star, GlobToken::Star] => !path.is_empty(),
         (Some((first, rest)), _) if *first == [GlobToken::Star, GlobToken::Star] => {
-            // `a/**` is all that is in a directory, and not the directory.
+            // A trailing `**` must match at least one component.
             let min_components = usize::from(rest.is_empty());
             (min_components..=path.len()).any(|taken| path_matches(rest, &path[taken..]))
         }
@@ -155,18 +156,18 @@ fn path_matches(pattern: &[Vec<GlobToken>], path: &[Vec<char>]) -> bool {
     }
 }
 
-/// What `.dockerignore` leaves out of a build.
+/// Parsed `.dockerignore` rules.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct IgnoreRules {
-    /// In order: the last one that fits counts. Those with `false` take back.
+    /// Rules in file order; the last match wins. `false` marks a negated (`!`) rule.
     patterns: Vec<(bool, Vec<Vec<GlobToken>>)>,
 }
 
 impl IgnoreRules {
-    /// Reads the file; it may have been saved by any editor.
+    /// Parses a `.dockerignore` file. A BOM and CRLF line endings are accepted.
     ///
     /// # Errors
-    /// The first line that is no pattern.
+    /// On the first invalid pattern.
     pub fn parse(text: &str) -> Result<Self, IgnoreError> {
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         let lines = (1..).zip(text.lines());
@@ -187,19 +188,19 @@ impl IgnoreRules {
         })
     }
 
-    /// Whether something that is left out may come back because of what is below it.
+    /// Whether any rule is negated (`!`), so that an excluded directory may contain included files.
     #[must_use]
     pub fn has_negations(&self) -> bool {
         self.patterns.iter().any(|(is_exclusion, _)| !is_exclusion)
     }
 
-    /// Whether a path of the build, without a slash at its beginning, is left out.
+    /// Whether a path, relative to the build context and without a leading slash, is excluded.
     #[must_use]
     pub fn excludes(&self, path: &str) -> bool {
         let path: Vec<Vec<char>> = path.split('/').map(|name| name.chars().collect()).collect();
         let mut excluded = false;
         for (is_exclusion, pattern) in &self.patterns {
-            // What is in a directory goes with it.
+            // A rule that matches a directory also applies to its contents.
             if *is_exclusion != excluded && (1..=path.len()).any(|end| path_matches(pattern, &path[..end])) {
                 excluded = *is_exclusion;
             }
@@ -208,7 +209,7 @@ impl IgnoreRules {
     }
 }
 
-/// A line, as whether it leaves something out, and the parts of the path.
+/// Parses a line into an exclude flag and one glob per path component.
 fn parse_rule(line: &str) -> Result<(bool, Vec<Vec<GlobToken>>), PatternError> {
     let (is_exclusion, path) = match line.strip_prefix('!') {
         Some(path) => (false, path.trim_start()),
@@ -223,7 +224,7 @@ fn parse_rule(line: &str) -> Result<(bool, Vec<Vec<GlobToken>>), PatternError> {
     Ok((is_exclusion, parts.collect()))
 }
 
-/// The parts of a path without `.` and `..`.
+/// Splits a path into components, resolving `.` and `..`.
 fn clean(path: &str) -> Vec<String> {
     let mut parts: Vec<String> = Vec::new();
     for part in path.split('/') {
@@ -314,9 +315,9 @@ mod tests {
         let error = IgnoreRules::parse("[secret.txt").unwrap_err();
         assert_eq!(
             error.to_string(),
-            r#"line 1: "[secret.txt" is no pattern: its [ has no ] behind it"#
+            r#"line 1: "[secret.txt" is not a valid pattern: unclosed ["#
         );
-        // A slash between brackets parts nothing.
+        // A slash inside a character class is not a path separator.
         assert!(IgnoreRules::parse("a[b/c]d").unwrap().excludes("acd"));
     }
 }

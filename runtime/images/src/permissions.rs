@@ -1,35 +1,35 @@
-//! Permissions as people write them for files that are copied: `0755`, or `u=rwX,go=rX`. Pure.
+//! Parses `--chmod` modes for copied files: octal (`0755`) or symbolic (`u=rwX,go=rX`). No I/O.
 
 use std::str::FromStr;
 
-/// Parts between commas; nobody writes more.
+/// Maximum comma-separated clauses in a symbolic mode; enough for real usage.
 const MAX_CLAUSES: usize = 8;
 
-/// All permissions that there are.
+/// All permission bits, including setuid, setgid and sticky.
 const MODE_MASK: u32 = 0o7777;
 
-/// What becomes of the permissions of a file.
+/// A parsed `chmod` mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ChmodSpec {
-    /// They are these.
+    /// An absolute octal mode.
     Octal(u32),
-    /// They are changed, in this order.
+    /// Symbolic clauses, applied in order.
     Symbolic([Option<ChmodClause>; MAX_CLAUSES]),
 }
 
-/// One change.
+/// One symbolic clause, such as `go+rx`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ChmodClause {
     operator: char,
-    /// Whose permissions, as bits.
+    /// Bit mask of the affected classes (user, group, other).
     who: u32,
     bits: u32,
-    /// `X`: what may be entered or run by somebody may be by these.
+    /// `X`: the execute bit applies only to directories and to files that already have an execute bit.
     conditional_execute: bool,
 }
 
 impl ChmodSpec {
-    /// What those of a file or directory become.
+    /// Returns the new mode for a file or directory that currently has `mode`.
     #[must_use]
     pub fn apply(self, mode: u32, is_directory: bool) -> u32 {
         let changes = match self {

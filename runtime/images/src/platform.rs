@@ -1,10 +1,10 @@
-//! Platforms as people write them: `linux/amd64`, `linux/x86_64`, `aarch64`, `linux/arm/v7`. Pure.
+//! Parses platform strings such as `linux/amd64`, `linux/x86_64`, `aarch64` and `linux/arm/v7`. No I/O.
 
 use berth_wire::oci::Platform;
 
 use crate::store::architecture;
 
-/// Systems that a single word may mean; any other word is a processor.
+/// Known operating systems. Any other single-component platform is treated as an architecture.
 const OPERATING_SYSTEMS: [&str; 18] = [
     "aix",
     "android",
@@ -26,7 +26,7 @@ const OPERATING_SYSTEMS: [&str; 18] = [
     "zos",
 ];
 
-/// The platform that a text means, in the spelling of OCI; nothing means this machine's.
+/// Parses a platform string and normalizes it to OCI names. An empty string means the host platform.
 #[must_use]
 pub fn parse_platform(text: &str) -> Option<Platform> {
     let text = text.to_ascii_lowercase();
@@ -57,14 +57,14 @@ pub fn parse_platform(text: &str) -> Option<Platform> {
     })
 }
 
-/// Whether images for the platform that a text means run here. A variant says how new the processor is; ours runs all that images
-/// have.
+/// Whether images for the given platform run on this host. The CPU variant is ignored: all variants are
+/// assumed to be supported.
 #[must_use]
 pub fn is_host_platform(text: &str) -> bool {
     parse_platform(text).is_some_and(|found| found.os == "linux" && found.architecture == architecture())
 }
 
-/// The names that OCI has for a processor and its variant, as containerd finds them.
+/// Normalizes an architecture and variant to OCI names, as containerd does.
 fn normalize_arch<'a>(arch: &'a str, variant: &str) -> (&'a str, String) {
     let (arch, variant) = match (arch, variant) {
         ("i386", _) => ("386", ""),

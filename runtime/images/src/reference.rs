@@ -1,4 +1,4 @@
-//! Names of images: `[registry/]repository[:tag][@digest]`, brought into one form.
+//! Parses and normalizes image references: `[registry/]repository[:tag][@digest]`.
 
 use std::fmt;
 
@@ -9,14 +9,14 @@ const LEGACY_REGISTRY: &str = "index.docker.io";
 const DEFAULT_NAMESPACE: &str = "library";
 const DEFAULT_TAG: &str = "latest";
 
-/// The limits of the registry protocol, in bytes.
+/// Length limits of the registry protocol, in bytes.
 const NAME_LIMIT: usize = 255;
 const TAG_LIMIT: usize = 128;
 
 /// A name with this many hexadecimal digits is an id.
 const ID_DIGITS: usize = 64;
 
-/// The full name of an image. Two spellings of the same name are equal.
+/// A normalized image reference. Equivalent spellings compare equal.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Reference {
     registry: String,
@@ -24,40 +24,40 @@ pub struct Reference {
     version: TagOrDigest,
 }
 
-/// Which of a repository's images is meant.
+/// Selects an image within a repository.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum TagOrDigest {
-    /// The one that has this tag.
+    /// Selects by tag.
     Tag(String),
-    /// The one whose manifest has this digest.
+    /// Selects by manifest digest.
     Digest(String),
 }
 
-/// Why a name is not one.
+/// An invalid image reference.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReferenceError {
-    /// It does not follow the grammar.
+    /// The reference does not follow the grammar.
     #[error("invalid reference format: {0:?}")]
     Format(String),
-    /// It has upper case letters in the repository.
+    /// The repository name contains upper case letters.
     #[error("invalid reference format: repository name ({0}) must be lowercase")]
     Case(String),
-    /// It looks like an id.
+    /// The name looks like an image ID.
     #[error("invalid repository name ({0}), cannot specify 64-byte hexadecimal strings")]
     Hexadecimal(String),
-    /// It is too long.
+    /// The name is too long.
     #[error("invalid reference format: a name has {NAME_LIMIT} characters at most")]
     Length,
-    /// An image gets names with a tag only; the digest is its manifest's.
+    /// An image cannot be tagged with a digest reference; digests come from the manifest.
     #[error("refusing to create a tag with a digest reference")]
     Digest,
 }
 
 impl Reference {
-    /// Reads a name; what is left out is filled in. Where there is a digest, a tag beside it says nothing.
+    /// Parses a reference, filling in the default registry, namespace and tag. With a digest, any tag is ignored.
     ///
     /// # Errors
-    /// When the text is not a name.
+    /// If the reference is invalid.
     pub fn parse(text: &str) -> Result<Self, ReferenceError> {
         let format = || ReferenceError::Format(text.to_owned());
         let Some((name, digest)) = text.split_once('@') else {
@@ -72,10 +72,10 @@ impl Reference {
         }
     }
 
-    /// Reads a name that an image is to have.
+    /// Parses a reference to tag an image with.
     ///
     /// # Errors
-    /// When the text is not a name, or one with a digest.
+    /// If the reference is invalid or contains a digest.
     pub fn parse_tag_target(text: &str) -> Result<Self, ReferenceError> {
         let name = Self::parse(text)?;
         match name.version {
@@ -129,10 +129,10 @@ impl Reference {
         })
     }
 
-    /// The same repository by a tag.
+    /// Returns a reference to `tag` in the same repository.
     ///
     /// # Errors
-    /// When the text is no tag.
+    /// If the tag is invalid.
     pub fn with_tag(&self, tag: &str) -> Result<Self, ReferenceError> {
         if !is_tag(tag) {
             return Err(ReferenceError::Format(format!("{}:{tag}", self.familiar_name())));
@@ -143,7 +143,7 @@ impl Reference {
         })
     }
 
-    /// The same repository by the digest of a manifest.
+    /// Returns a reference to a manifest digest in the same repository.
     #[must_use]
     pub fn with_digest(&self, digest: &str) -> Self {
         Self {
@@ -152,19 +152,19 @@ impl Reference {
         }
     }
 
-    /// The host of the registry, as it is written in names.
+    /// The registry host, as written in references.
     #[must_use]
     pub fn registry(&self) -> &str {
         &self.registry
     }
 
-    /// The repository there.
+    /// The repository path within the registry.
     #[must_use]
     pub fn repository(&self) -> &str {
         &self.repository
     }
 
-    /// The tag, unless it is a digest.
+    /// The tag, or `None` for a digest reference.
     #[must_use]
     pub fn tag(&self) -> Option<&str> {
         match &self.version {
@@ -173,7 +173,7 @@ impl Reference {
         }
     }
 
-    /// The digest, unless it is a tag.
+    /// The digest, or `None` for a tag reference.
     #[must_use]
     pub fn digest(&self) -> Option<&str> {
         match &self.version {
@@ -182,7 +182,7 @@ impl Reference {
         }
     }
 
-    /// What a registry calls it within the repository: the tag or the digest.
+    /// The tag or digest, as used in registry requests.
     #[must_use]
     pub fn version(&self) -> &str {
         match &self.version {
@@ -190,13 +190,13 @@ impl Reference {
         }
     }
 
-    /// The form for people: without what would be filled in, but always with the tag or digest.
+    /// Docker's short ("familiar") form: omits the default registry and namespace, but keeps the tag or digest.
     #[must_use]
     pub fn familiar(&self) -> String {
         format!("{}{}", self.familiar_name(), self.version)
     }
 
-    /// The repository in the form for people.
+    /// The repository name without the default registry and namespace.
     #[must_use]
     pub fn familiar_name(&self) -> String {
         if self.registry != DEFAULT_REGISTRY {
@@ -209,7 +209,7 @@ impl Reference {
         short.unwrap_or(&self.repository).to_owned()
     }
 
-    /// Registry and repository: what all tags of a repository have in common.
+    /// The full `registry/repository` name, without tag or digest.
     #[must_use]
     pub fn name(&self) -> String {
         format!("{}/{}", self.registry, self.repository)
@@ -222,7 +222,7 @@ impl fmt::Display for Reference {
     }
 }
 
-/// With the sign in front of it.
+/// Includes the leading `:` or `@`.
 impl fmt::Display for TagOrDigest {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -232,7 +232,7 @@ impl fmt::Display for TagOrDigest {
     }
 }
 
-/// The first part of a name is a registry when it could not be a repository.
+/// The first component of a reference is a registry if it has a dot or a port, or is `localhost`.
 fn is_registry(text: &str) -> bool {
     let (host, port) = match text.split_once(':') {
         Some((host, port)) => (host, Some(port)),
@@ -256,7 +256,7 @@ fn is_repository(text: &str) -> bool {
     text.split('/').all(is_component)
 }
 
-/// Words of small letters and digits, with `.`, `_`, `__` or dashes between them.
+/// Whether `text` consists of lower case alphanumeric runs separated by `.`, `_`, `__` or dashes.
 fn is_component(text: &str) -> bool {
     let is_name_char = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let separators = text
@@ -279,7 +279,7 @@ fn is_tag(text: &str) -> bool {
             .all(|byte| is_name_char(byte) || matches!(byte, b'.' | b'-'))
 }
 
-/// A digit of an id.
+/// Whether `byte` is a lower case hex digit.
 pub(crate) fn is_hexadecimal(byte: u8) -> bool {
     matches!(byte, b'0'..=b'9' | b'a'..=b'f')
 }
@@ -288,7 +288,7 @@ pub(crate) fn is_hexadecimal(byte: u8) -> bool {
 mod tests {
     use super::Reference;
 
-    /// What is written, how it is kept, how it is shown.
+    /// Columns: input, normalized form, short form.
     const NAMES: &str = "
         app                          docker.io/library/app:latest          app:latest
         app:1.0                      docker.io/library/app:1.0             app:1.0

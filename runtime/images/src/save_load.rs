@@ -1,4 +1,5 @@
-//! Images as files: one archive that is both a layout of OCI and what `docker save` writes. Either is read.
+//! Image save and load. Saved archives are valid both as an OCI layout and in `docker save` format; either
+//! format can be loaded.
 
 mod legacy_layout;
 
@@ -20,10 +21,11 @@ use crate::pack::{end_archive, file_header, padding};
 use crate::reference::Reference;
 use crate::store::{Image, ImageStore, architecture, hex};
 
-/// Files in an archive of images.
+/// Maximum number of entries in an image archive.
 const MAX_ARCHIVE_ENTRIES: usize = 100_000;
 
-/// By this annotation containerd and docker say the whole name of an image, by the next one all say at least its tag.
+/// Index annotations: containerd and Docker store the full image name in the first; the standard OCI one
+/// holds at least the tag.
 const NAME_ANNOTATION: &str = "io.containerd.image.name";
 const TAG_ANNOTATION: &str = "org.opencontainers.image.ref.name";
 
@@ -40,29 +42,29 @@ struct DockerManifestEntry {
 #[derive(Debug)]
 pub struct PreparedSave(Vec<(OutgoingImage, BTreeSet<Reference>)>);
 
-/// An image that came out of an archive.
+/// An image loaded from an archive.
 #[derive(Debug)]
 pub struct LoadedImage {
     /// The image.
     pub image: Image,
-    /// The names that the archive gives it.
+    /// The image's names in the archive.
     pub names: Vec<Reference>,
 }
 
-/// What is told while images come out of an archive.
+/// A per-layer progress event of an image load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LoadedLayer<'a> {
-    /// The layer.
+    /// The layer's diff ID.
     pub diff_id: &'a str,
-    /// The length of its archive.
+    /// The size of the layer archive, in bytes.
     pub size: u64,
 }
 
 impl ImageStore {
-    /// Gets images ready to be saved. A name without a tag means all that the repository has.
+    /// Prepares images for saving. A name without a tag selects all tags of the repository.
     ///
     /// # Errors
-    /// When one of them is not there, or the disk refuses.
+    /// If an image does not exist, or on an I/O error.
     pub fn prepare_save(&self, references: &[String]) -> Result<PreparedSave, ImageError> {
         let mut images: BTreeMap<String, BTreeSet<Reference>> = BTreeMap::new();
         for text in references {
@@ -76,7 +78,7 @@ impl ImageStore {
         Ok(PreparedSave(ready.collect::<Result<_, ImageError>>()?))
     }
 
-    /// The images that a text means, and the name that each is saved with.
+    /// Resolves a reference to the IDs of the images to save, each with the name to save it under.
     fn resolve_for_save(&self, text: &str) -> Result<Vec<(String, Option<Reference>)>, ImageError> {
         if is_repository(text)
             && let Ok(names) = self.tags_in(text)
@@ -87,7 +89,7 @@ impl ImageStore {
             return Ok(images.collect());
         }
         let found = match self.resolve(text) {
-            // Nobody meant a tag.
+            // No tag was given, so the error must not mention the default tag.
             Err(ImageError::NotFound(_)) if is_repository(text) => Err(ImageError::NotFound(text.to_owned())),
             found => found,
         };
@@ -98,10 +100,10 @@ impl ImageStore {
         Ok(vec![(id, name)])
     }
 
-    /// Makes images visible that an archive holds; `tell` hears of every layer.
+    /// Loads the images in an archive into the store. Calls `on_layer` for each new layer.
     ///
     /// # Errors
-    /// When the archive holds none, one of them is damaged, or the disk refuses. Those before it stay.
+    /// If the archive has no images or a corrupt one, or on an I/O error. Images loaded before the error are kept.
     pub fn load(
         &self,
         archive: impl Read + Send,
@@ -158,7 +160,7 @@ impl ImageStore {
     }
 
     fn load_layer(&self, layer: &IncomingLayer, file: File, path: &Path) -> Result<(), ImageError> {
-        // Two images of one archive may share the file: it is still there under another name.
+        // Two images in the archive may share this file, so consume a hard link to it instead.
         let link = self.temp_path();
         fs::hard_link(path, &link).map_err(ImageError::io("reading a layer"))?;
         let result = self.ingest_layer(layer, file, &link);
@@ -167,7 +169,7 @@ impl ImageStore {
     }
 }
 
-/// A name that means a whole repository: neither an id, nor with a tag or digest.
+/// Whether a reference names a whole repository, rather than an ID, tag or digest.
 fn is_repository(text: &str) -> bool {
     let last = text.rsplit('/').next().unwrap_or(text);
     !last.contains([':', '@'])
@@ -177,7 +179,7 @@ impl PreparedSave {
     /// Writes the archive.
     ///
     /// # Errors
-    /// When the disk or the writer refuses.
+    /// If reading a layer or writing the output fails.
     pub fn write(&self, writer: &mut dyn Write) -> io::Result<()> {
         let mut index = Index {
             schema_version: 2,
@@ -240,7 +242,7 @@ fn write_bytes(writer: &mut dyn Write, name: &str, bytes: &[u8]) -> io::Result<(
     writer.write_all(padding(size))
 }
 
-/// A manifest once for each name, or once without any.
+/// Builds one index descriptor per image name, or a single unnamed descriptor.
 fn index_descriptors(manifest: &Descriptor, names: &BTreeSet<Reference>) -> Vec<Descriptor> {
     if names.is_empty() {
         return vec![manifest.clone()];
@@ -255,10 +257,10 @@ fn index_descriptors(manifest: &Descriptor, names: &BTreeSet<Reference>) -> Vec<
     names.iter().map(with).collect()
 }
 
-/// The files of an archive, under their names there. Nothing of the names reaches the disk.
+/// The extracted files of an archive, by entry name. Entry names are never used as paths on disk.
 struct ExtractedArchive {
     files: BTreeMap<String, PathBuf>,
-    /// Links to other files, which old versions of docker write for layers that images share.
+    /// Link entries, which old Docker versions write for shared layers.
     links: BTreeMap<String, String>,
 }
 
@@ -322,7 +324,7 @@ impl ExtractedArchive {
         self.find(name).ok_or_else(missing)
     }
 
-    /// A document, if it is there.
+    /// Reads a size-limited JSON file from the archive, if it exists.
     fn read_document(&self, name: &str) -> Result<Option<Vec<u8>>, ImageError> {
         let Some(path) = self.find(name) else {
             return Ok(None);
@@ -352,7 +354,7 @@ fn blob_name(digest: &str) -> String {
     format!("blobs/{}", digest.replacen(':', "/", 1))
 }
 
-/// A path within the archive in one form; what leads out of it means nothing there.
+/// Normalizes a path within the archive. `..` cannot escape the archive root.
 fn normalize_entry_name(path: &[u8], directory: &str) -> String {
     let path = String::from_utf8_lossy(path);
     let mut parts: Vec<&str> = directory.split('/').filter(|part| !part.is_empty()).collect();
@@ -368,7 +370,7 @@ fn normalize_entry_name(path: &[u8], directory: &str) -> String {
     parts.join("/")
 }
 
-/// An image in an archive: its documents, and the files of its layers.
+/// An image in an archive: its config, manifest and layer file names.
 struct ArchivedImage {
     config: Vec<u8>,
     manifest: Option<Vec<u8>>,
@@ -391,7 +393,7 @@ fn list_images(members: &ExtractedArchive) -> Result<Vec<ArchivedImage>, ImageEr
     if let Some(saved) = members.read_document("manifest.json")? {
         let saved: Vec<DockerManifestEntry> =
             serde_json::from_slice(&saved).map_err(|error| parse_error("manifest.json", error))?;
-        // The layout beside it only says by which manifest an image came.
+        // With `manifest.json` present, the OCI layout is only used to recover the original manifests.
         let manifests = manifests.unwrap_or_default();
         return saved
             .into_iter()
@@ -431,7 +433,8 @@ fn list_images(members: &ExtractedArchive) -> Result<Vec<ArchivedImage>, ImageEr
     Ok(images)
 }
 
-/// An image of `manifest.json`. Its manifest is kept if the archive has it and names the same files.
+/// Reads an image listed in `manifest.json`. Its registry manifest is kept if the archive has one that
+/// references the same blobs.
 fn read_docker_image(
     members: &ExtractedArchive,
     saved: DockerManifestEntry,
@@ -457,13 +460,13 @@ fn read_docker_image(
     })
 }
 
-/// A manifest of an image for this machine, and the names that the layout gives it.
+/// An image manifest for the host platform, with its names from the OCI index.
 struct ArchivedManifest {
     bytes: Vec<u8>,
     names: Vec<Reference>,
 }
 
-/// All images of a layout; of those that are there for several platforms, the one for this machine.
+/// Lists the manifests in an OCI layout, selecting the host platform for multi-platform images.
 fn list_manifests(members: &ExtractedArchive, index: &Index) -> Result<Vec<ArchivedManifest>, ImageError> {
     let mut found = Vec::new();
     for descriptor in &index.manifests {
@@ -471,7 +474,7 @@ fn list_manifests(members: &ExtractedArchive, index: &Index) -> Result<Vec<Archi
             .annotations
             .get(NAME_ANNOTATION)
             .or_else(|| descriptor.annotations.get(TAG_ANNOTATION));
-        // A tag alone names nothing.
+        // A bare tag without a repository is not a usable name.
         let name = name.filter(|name| name.contains([':', '/']));
         let names = name
             .and_then(|name| Reference::parse_tag_target(name).ok())

@@ -1,16 +1,17 @@
 //! The image store: configurations, layers and names on disk, and the layers of containers.
 //!
-//! `configs/HEX` holds an image's configuration under its digest, `manifests/HEX` the manifest that it came by. `layers/HEX`
-//! is named by the digest of the plain archive: `diff` has the files, `size` their bytes, `archive` the compressed form that
-//! others get, and `archive.json` its digest. `names.json` has the names, `named` when they were given, `partial` what is still being downloaded, `init-1`
-//! is the layer on top of all. Whatever becomes visible is complete and on disk: it is made below `tmp` and renamed.
+//! `configs/HEX` holds an image config by digest, and `manifests/HEX` the manifest it arrived with.
+//! `layers/HEX` is named by diff ID and contains `diff` (the files), `size` (their total bytes), `archive`
+//! (the compressed blob for push and save) and `archive.json` (its digest). `names.json` holds the
+//! references, `named` the times they were set, `partial` unfinished downloads, and `init-1` the init layer.
+//! Everything is written under `tmp`, synced and then renamed, so visible data is complete and durable.
 //!
 //! ```text
 //!   pull, load, build ──► tmp ── flush, rename ──► layers ──► configs ──► names.json
 //! ```
 //!
-//! An image points to layers, and a name to an image. So they appear in this order and go in the other one: a power cut in between may
-//! leave a layer without an image, and never an image without its layers.
+//! Names reference images, and images reference layers. They are written in the order shown and deleted in
+//! reverse, so a power failure may leave an orphaned layer but never an image without its layers.
 
 mod build_cache;
 mod config;
@@ -48,19 +49,19 @@ use layers::{Layer, Pins};
 pub use pending_images::{BuildTempDir, BuiltLayer, PendingImage, drop_mount_points};
 pub use removal::{ImageUser, RemoveImageOptions, RemovedImageItem};
 
-/// What this version writes.
+/// The current on-disk format marker.
 const FORMAT: &str = "berth images 2\n";
 
-/// What it reads too: the same without manifests, archives and names by digest.
+/// The previous format, still readable. It has no manifests, layer archives or digest references.
 const OLD_FORMAT: &str = "berth images 1\n";
 
-/// Its name changes when its content does.
+/// Directory of the init layer. Change the name whenever its content changes.
 const INIT_LAYER: &str = "init-1";
 
-/// Only the daemon looks in here: set-user-id files of images must not be reachable for users of the host.
+/// Daemon-only access: host users must not be able to reach setuid files in images.
 const PRIVATE_DIR_MODE: u32 = 0o700;
 
-/// The root of a container, seen by all users inside.
+/// Mode of a container's root directory, readable by all its users.
 const ROOT_MODE: u32 = 0o755;
 
 /// An image.
@@ -68,84 +69,85 @@ const ROOT_MODE: u32 = 0o755;
 pub struct Image {
     /// `sha256:` and the digest of the configuration document.
     pub id: String,
-    /// What containers take over.
+    /// Default settings for containers created from the image.
     pub config: ImageConfig,
-    /// When it was made, RFC 3339 in UTC; empty where nobody said so.
+    /// Creation time, RFC 3339 in UTC; empty if unknown.
     pub created: String,
-    /// Bytes of the files of all layers.
+    /// Total file size of all layers, in bytes.
     pub size: u64,
-    /// Its names in the short form with tag, in order.
+    /// The image's tags in short form, sorted.
     pub names: Vec<String>,
-    /// The names by which it came from registries or went there: with the digest of its manifest.
+    /// The `repository@digest` references recorded by pulls and pushes.
     pub digests: Vec<String>,
     /// The digests of its layers, lowest first.
     pub layers: Vec<String>,
-    /// What was said about it when it was made.
+    /// The commit message.
     pub comment: String,
-    /// Who made it.
+    /// The image's author.
     pub author: String,
-    /// The processor it is for, in the spelling of OCI.
+    /// The CPU architecture, as an OCI name.
     pub architecture: String,
-    /// The system it is for.
+    /// The operating system.
     pub os: String,
 }
 
-/// The directories that make a container's root.
+/// The overlayfs directories of a container's root filesystem.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ContainerLayers {
     /// Read-only layers, the topmost first.
     pub lower: Vec<PathBuf>,
-    /// Where the container's changes go.
+    /// The container's writable layer.
     pub upper: PathBuf,
-    /// Overlay's own, on the same file system as `upper`.
+    /// The overlayfs work directory, on the same filesystem as `upper`.
     pub work: PathBuf,
 }
 
-/// The images of an engine. All calls may block on the disk.
+/// The engine's image store. All methods may block on disk I/O.
 #[derive(Debug)]
 pub struct ImageStore {
     root: PathBuf,
     limits: ArchiveLimits,
     throttle: Option<Arc<dyn UnpackThrottle>>,
     pub(crate) builtin: Option<Builtin>,
-    /// One change at a time. It may wait for the disk; who only asks does not wait for it.
+    /// Serializes modifications. It may be held across disk I/O; readers do not take it.
     write_lock: Mutex<()>,
     state: Mutex<State>,
     pins: Arc<Pins>,
-    /// Names below `tmp`.
+    /// Counter for unique names under `tmp`.
     next_temp_id: AtomicU64,
-    /// Layers out of sight that are still to be erased.
+    /// Removed layers whose files still have to be deleted.
     trash: Mutex<Vec<PathBuf>>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// By id.
+    /// Image configs by image ID.
     images: BTreeMap<String, ConfigDocument>,
-    /// By digest.
+    /// Layers by diff ID.
     layers: BTreeMap<String, Layer>,
-    /// Full names, and the ids they mean.
+    /// Maps references to image IDs.
     names: BTreeMap<Reference, String>,
-    /// The digests of the manifests that are kept of an image.
+    /// Digests of the stored manifests, by image ID.
     manifests: BTreeMap<String, Vec<String>>,
-    /// Layers without an image that stay: they may be those of one whose configuration cannot be read.
+    /// Unreferenced layers that are protected from garbage collection, because they may belong to an image
+    /// with a corrupt config.
     protected_layers: BTreeSet<String>,
-    /// Steps of builds, which need their layers too.
+    /// Cached build steps, which also keep layers alive.
     steps: step_cache::StepIndex,
 }
 
-/// An image that is to be there, all layers of which are.
+/// An image to add, whose layers are already in the store.
 pub(crate) struct NewImage {
     pub(crate) document: ConfigDocument,
-    /// The document as it came, or as it is written.
+    /// The exact bytes of the config, as received or as serialized locally.
     pub(crate) bytes: Vec<u8>,
-    /// The manifest that it came by.
+    /// The manifest the image arrived with, if any.
     pub(crate) manifest: Option<Vec<u8>>,
     pub(crate) names: Vec<Reference>,
 }
 
 impl ImageStore {
-    /// Opens the store, made if need be. What an end at the wrong moment left half done is removed.
+    /// Opens or creates the store, and removes leftovers of interrupted operations.
     ///
     /// # Errors
     /// When the directory cannot be used, has an unknown format or is damaged.
@@ -190,7 +192,7 @@ impl ImageStore {
         Ok(store)
     }
 
-    /// The same store, which unpacks archives with these pauses.
+    /// Sets the throttle for unpacking archives.
     #[must_use]
     pub fn with_throttle(mut self, throttle: Arc<dyn UnpackThrottle>) -> Self {
         self.throttle = Some(throttle);
@@ -208,7 +210,7 @@ impl ImageStore {
             let bytes = fs::read(&path).map_err(ImageError::io(format!("reading {path:?}")))?;
             let document = serde_json::from_slice::<ConfigDocument>(&bytes).ok();
             let Some(document) = document.filter(|_| digest::sha256(&bytes) == id) else {
-                tracing::error!(?path, "the configuration of an image is damaged; it is left out");
+                tracing::error!(?path, "skipping an image whose configuration is damaged");
                 is_damaged = true;
                 continue;
             };
@@ -217,7 +219,8 @@ impl ImageStore {
                 .iter()
                 .find(|layer| !state.layers.contains_key(*layer))
             {
-                // Left out, it would take its other layers with it, and whoever puts this one back would miss them.
+                // Keep the image. Otherwise its other layers would be garbage collected, and restoring the
+                // missing layer would not repair it.
                 tracing::warn!(image = id, layer, "a layer of an image is missing");
             }
             state.images.insert(id, document);
@@ -231,14 +234,14 @@ impl ImageStore {
         names.retain(|name, id| {
             let exists = images.contains_key(id) || is_damaged;
             if !exists {
-                tracing::warn!(%name, id, "a name without its image is left out");
+                tracing::warn!(%name, id, "dropping a reference to a missing image");
             }
             exists
         });
         Ok(state)
     }
 
-    /// The manifests by the images that they name; those of images that are gone go too.
+    /// Indexes the stored manifests by image ID, and deletes those whose image no longer exists.
     fn load_manifests(
         &self,
         state: &State,
@@ -262,7 +265,8 @@ impl ImageStore {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // A panic between two changes of memory leaves at worst a layer that the next start removes.
+        // Ignore lock poisoning: a panic mid-update leaves at worst an orphaned layer, which is removed at
+        // the next start.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -275,10 +279,11 @@ impl ImageStore {
         self.root.join("tmp").join(number.to_string())
     }
 
-    /// Makes an image with one layer from a tar archive, plain or compressed.
+    /// Creates a single-layer image from a plain or compressed tar archive.
     ///
     /// # Errors
-    /// When the name or a change cannot be understood, the archive is refused or the disk is full. Nothing is kept then.
+    /// If the reference or a change is invalid, the archive is rejected or the disk is full. Nothing is
+    /// stored in that case.
     pub fn import(
         &self,
         reader: impl Read + Send,
@@ -289,10 +294,10 @@ impl ImageStore {
         self.import_for_platform(&Platform::default(), reader, (reference, changes, message))
     }
 
-    /// The same for another platform than this machine's; what that one does not say is of this machine.
+    /// Like [`ImageStore::import`], for a given platform. Unset platform fields default to the host's.
     ///
     /// # Errors
-    /// As above.
+    /// As [`ImageStore::import`].
     pub fn import_for_platform(
         &self,
         platform: &Platform,
@@ -307,7 +312,7 @@ impl ImageStore {
             if files::is_docker_save_output(&temp_dir.join("diff")) {
                 return Err(ArchiveError::DockerSaveArchive.into());
             }
-            // What others get of it is packed here, and has other bytes than what came.
+            // Push and save repack the layer, so the diff ID must be that of Berth's own tar, not of the input.
             let diff_id =
                 canonical_digest(&temp_dir.join("diff")).map_err(ImageError::io("reading the new layer"))?;
             let document = ConfigDocument::new(config, message, &diff_id).with_platform(platform);
@@ -317,7 +322,7 @@ impl ImageStore {
         result
     }
 
-    /// Removes what was begun and did not become visible.
+    /// Removes a temporary file or directory, logging any failure.
     pub(crate) fn remove_temp(&self, path: &Path) {
         if let Err(error) = erase::erase(path) {
             tracing::warn!(?path, %error, "an unfinished layer could not be removed");
@@ -331,7 +336,7 @@ impl ImageStore {
         document.ok_or_else(|| ImageError::NotFound(id.to_owned()))
     }
 
-    /// Makes a finished layer and its image visible.
+    /// Adds an unpacked layer and its image to the store.
     pub(crate) fn add_layer_and_image(
         &self,
         temp_dir: &Path,
@@ -355,7 +360,7 @@ impl ImageStore {
         added
     }
 
-    /// Makes an image visible whose layers are there, and gives it its names.
+    /// Adds and tags an image whose layers are already in the store.
     pub(crate) fn add_image(&self, new: NewImage) -> Result<Image, ImageError> {
         let failed = || ImageError::io("writing the image");
         let id = digest::sha256(&new.bytes);
@@ -388,7 +393,7 @@ impl ImageStore {
         self.state().image(&id)
     }
 
-    /// Keeps the manifest by which an image came or went. To be called while nothing else changes.
+    /// Stores the manifest that an image was pulled or pushed with. The caller must hold the write lock.
     fn store_manifest(&self, id: &str, manifest: &[u8]) -> std::io::Result<()> {
         let digest = digest::sha256(manifest);
         let exists = self
@@ -407,7 +412,7 @@ impl ImageStore {
         Ok(())
     }
 
-    /// The manifests that are kept of an image.
+    /// Reads an image's stored manifests.
     pub(crate) fn manifests_of(&self, id: &str) -> Vec<Vec<u8>> {
         let digests = self.state().manifests.get(id).cloned().unwrap_or_default();
         digests
@@ -416,7 +421,7 @@ impl ImageStore {
             .collect()
     }
 
-    /// Gives an image a name by the digest of a manifest, which is kept if it is given.
+    /// Adds a `repository@digest` reference to an image, and stores the manifest if given.
     pub(crate) fn add_digest_reference(
         &self,
         id: &str,
@@ -429,7 +434,7 @@ impl ImageStore {
         }
         if let Some(manifest) = manifest {
             let stored = self.store_manifest(id, manifest);
-            stored.map_err(ImageError::io("keeping the manifest of an image"))?;
+            stored.map_err(ImageError::io("storing the image manifest"))?;
         }
         self.update_names(|names| {
             names.insert(name, id.to_owned());
@@ -444,7 +449,7 @@ impl ImageStore {
         self.root.join("manifests").join(hex(digest))
     }
 
-    /// All images, in no order that means something.
+    /// Lists all images, in no particular order.
     ///
     /// # Errors
     /// Never at present; callers must be ready for a store that reads the disk.
@@ -455,7 +460,7 @@ impl ImageStore {
         self.list_existing()
     }
 
-    /// Those that containers may be of: all but the built-in one, if nobody has asked for it yet.
+    /// Lists the existing images without creating the built-in image on demand.
     ///
     /// # Errors
     /// As [`ImageStore::list`].
@@ -464,13 +469,14 @@ impl ImageStore {
         state.images.keys().map(|id| state.image(id)).collect()
     }
 
-    /// By id, the image that each was made of, as long as that is there: it has all layers and steps but the last.
+    /// Maps each image ID to its parent, if that exists: the image with the same layers and history except
+    /// the last entry.
     #[must_use]
     pub fn parents(&self) -> BTreeMap<String, String> {
         self.state().parents()
     }
 
-    /// How an image came about, the first step first, and the bytes that each step added.
+    /// Returns an image's history, oldest first, with the bytes that each entry added.
     ///
     /// # Errors
     /// As [`ImageStore::resolve`].
@@ -496,7 +502,7 @@ impl ImageStore {
             .collect())
     }
 
-    /// The image that a name, an id or the beginning of an id means. A name goes before the beginning of an id.
+    /// Resolves a name, ID or ID prefix to an image. A name takes precedence over an ID prefix.
     ///
     /// # Errors
     /// [`ImageError::NotFound`], [`ImageError::Ambiguous`], or [`ImageError::Reference`].
@@ -507,7 +513,7 @@ impl ImageStore {
         state.image(&id)
     }
 
-    /// What containers take over from the image with this id.
+    /// Returns the container defaults of the image with this ID.
     ///
     /// # Errors
     /// As [`ImageStore::resolve`].
@@ -515,10 +521,10 @@ impl ImageStore {
         self.resolve(image).map(|image| image.config)
     }
 
-    /// The layers of a container's root; `container_dir` gets its `upper` and `work`, which are kept when they are there.
+    /// Returns the overlayfs directories for a container, creating `upper` and `work` in `container_dir` if needed.
     ///
     /// # Errors
-    /// When the image or a layer of it is not there or the disk refuses.
+    /// If the image or one of its layers is missing, or on an I/O error.
     pub fn container_layers(&self, image: &str, container_dir: &Path) -> Result<ContainerLayers, ImageError> {
         let image = self.resolve(image)?;
         self.check_layers(&image)?;
@@ -530,13 +536,13 @@ impl ImageStore {
         layers: &[String],
         container_dir: &Path,
     ) -> Result<ContainerLayers, ImageError> {
-        let failed = || ImageError::io(format!("making the layers of container {container_dir:?}"));
+        let failed = || ImageError::io(format!("creating the layers of container {container_dir:?}"));
         create_directory(container_dir, PRIVATE_DIR_MODE).map_err(failed())?;
         let (upper, work) = (container_dir.join("upper"), container_dir.join("work"));
         create_directory(&upper, ROOT_MODE).map_err(failed())?;
         create_directory(&work, PRIVATE_DIR_MODE).map_err(failed())?;
-        // overlayfs takes no directory twice. Of a layer that an image has twice the upper place counts: whatever the lower one
-        // adds, changes or hides, it does once more.
+        // overlayfs rejects duplicate lower directories. Keeping only the topmost occurrence of a layer is
+        // equivalent, since it reapplies all the same changes.
         let mut seen = BTreeSet::new();
         let layers = layers.iter().rev().filter(|layer| seen.insert(*layer));
         let layers = layers.map(|layer| self.diff_dir(layer));

@@ -1,7 +1,7 @@
-//! Texts that people have saved with whatever editor they have.
+//! Decodes text files in the encodings that common editors produce.
 
-/// The text of a file: UTF-8, or UTF-16 that says so by its first letter, as some editors and shells of Windows write it. U+FFFD
-/// stands for what is neither. Lines end as they do here, also those of a Macintosh.
+/// Decodes UTF-8, or UTF-16 with a BOM as some Windows editors and shells write it. Invalid sequences become
+/// U+FFFD. Classic Mac CR line endings become LF.
 #[must_use]
 pub fn decode(bytes: &[u8]) -> String {
     let decode_utf16 = |bytes: &[u8], to_unit: fn([u8; 2]) -> u16| {

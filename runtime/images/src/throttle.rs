@@ -1,16 +1,16 @@
-//! Work that lets go first what matters more.
+//! Throttling hook that lets unpacking yield to higher-priority work.
 
 use std::fmt::Debug;
 use std::io::{self, Read};
 use std::sync::Arc;
 
-/// Who says when the unpacking of archives pauses.
+/// Decides when archive unpacking pauses.
 pub trait UnpackThrottle: Debug + Send + Sync {
-    /// Called before every file, and several times within a large one: returns when the work may go on.
+    /// Blocks until unpacking may continue. Called before every file, and repeatedly within a large file.
     fn pause(&self);
 }
 
-/// A reader that pauses whenever it is asked for more.
+/// A reader that consults the throttle before each read.
 #[derive(Debug)]
 pub(crate) struct ThrottledReader<R> {
     pub(crate) source: R,

@@ -1,4 +1,4 @@
-//! Unpacking an archive into an empty directory of its own: nothing outside of it is read, written or linked.
+//! Unpacks a tar archive into a directory, without reading, writing or linking anything outside it.
 
 mod entry_writer;
 
@@ -16,24 +16,24 @@ use crate::error::ArchiveError;
 use crate::extraction::ExtractOptions;
 use entry_writer::{EntryMetadata, EntryWriter};
 
-/// The depth up to which directories are made. Real images stay below 30.
+/// Maximum directory depth. Real images stay below 30.
 const DEPTH_LIMIT: usize = 256;
 
 const WHITEOUT_PREFIX: &[u8] = b".wh.";
 const WHITEOUT_META: &[u8] = b".wh..wh.";
 const WHITEOUT_OPAQUE: &[u8] = b".wh..wh..opq";
 
-/// How much an archive may hold.
+/// Size limits for an archive.
 #[derive(Debug, Clone, Copy)]
 pub struct ArchiveLimits {
-    /// Entries, directories and skipped ones included.
+    /// Maximum number of entries, including directories and skipped entries.
     pub entries: u64,
-    /// Bytes of the archive after decompression.
+    /// Maximum decompressed size, in bytes.
     pub bytes: u64,
 }
 
 impl Default for ArchiveLimits {
-    /// Far above any image that runs somewhere; the disk is the real limit, these end an archive that has no end.
+    /// Far above any real image. Disk space is the practical limit; these only stop endless archives.
     fn default() -> Self {
         Self {
             entries: 5_000_000,
@@ -42,27 +42,27 @@ impl Default for ArchiveLimits {
     }
 }
 
-/// What became of an archive.
+/// The result of unpacking a layer.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct UnpackedLayer {
     /// The digest of the archive without compression.
     pub(crate) diff_id: String,
-    /// Bytes of all files.
+    /// Total file size, in bytes.
     pub(crate) size: u64,
-    /// Directories that are there because something is in them.
+    /// Parent directories that have no tar entry of their own.
     pub(crate) implicit_dirs: Vec<PathBuf>,
 }
 
-/// What an archive goes into.
+/// The kind of destination for an archive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum UnpackTarget {
-    /// An empty directory of its own, which becomes a layer.
+    /// A private, empty directory that becomes a layer.
     Layer,
-    /// A directory that is there and used by others; no name in it means anything.
+    /// An existing directory that others may be using. Whiteout names have no special meaning.
     ExistingDir(ExtractOptions),
 }
 
-/// What is in a directory now.
+/// The result of unpacking an archive, without a digest.
 #[derive(Debug)]
 pub(crate) struct UnpackedFiles {
     size: u64,
@@ -70,7 +70,7 @@ pub(crate) struct UnpackedFiles {
 }
 
 impl UnpackedFiles {
-    /// As a layer with this digest.
+    /// Converts the result to a layer with the given diff ID.
     pub(crate) fn with_diff_id(self, diff_id: String) -> UnpackedLayer {
         UnpackedLayer {
             diff_id,
@@ -80,8 +80,7 @@ impl UnpackedFiles {
     }
 }
 
-/// Unpacks an archive, plain or compressed by gzip, bzip2, xz or zstd, into `root`, an empty directory that nobody else
-/// touches.
+/// Unpacks a plain, gzip, bzip2, xz or zstd archive into `root`, which must be empty and private.
 pub(crate) fn unpack(
     reader: impl Read + Send,
     root: OwnedFd,
@@ -91,7 +90,7 @@ pub(crate) fn unpack(
     unpack_plain(plain, root, limits)
 }
 
-/// Unpacks an archive without compression.
+/// Unpacks an uncompressed archive.
 pub(crate) fn unpack_plain(
     reader: impl Read,
     root: OwnedFd,
@@ -102,7 +101,7 @@ pub(crate) fn unpack_plain(
     Ok(files.with_diff_id(hashed.finish()))
 }
 
-/// Unpacks an archive whose digest means nothing, compressed or not.
+/// Unpacks a plain or compressed archive without computing its digest.
 pub(crate) fn unpack_files(
     reader: impl Read + Send,
     root: OwnedFd,
@@ -113,7 +112,7 @@ pub(crate) fn unpack_files(
     unpack_entries(plain, root, limits, destination, Vec::new())
 }
 
-/// The same below a directory of `root`.
+/// Unpacks a plain or compressed archive into a subdirectory of `root`.
 pub(crate) fn unpack_into_subdir(
     reader: impl Read + Send,
     root: OwnedFd,
@@ -156,13 +155,13 @@ fn unpack_entries(
         }
         unpacker.unpack_entry(&entry, &mut archive.content())?;
     }
-    // The digest covers what writers append behind the end.
+    // Read to EOF, because the digest also covers padding after the end-of-archive marker.
     io::copy(&mut archive.into_inner(), &mut io::sink()).map_err(ArchiveError::Read)?;
     let (size, implicit_dirs) = unpacker.finish()?;
     Ok(UnpackedFiles { size, implicit_dirs })
 }
 
-/// Ends with an error when there is more than allowed.
+/// A reader that fails once a byte limit is exceeded.
 struct LimitedReader<R> {
     inner: R,
     remaining: u64,
@@ -182,9 +181,9 @@ impl<R: Read> Read for LimitedReader<R> {
 struct Unpacker {
     writer: EntryWriter,
     destination: UnpackTarget,
-    /// The directory that everything goes into.
+    /// Path components prepended to every entry.
     prefix: Vec<Vec<u8>>,
-    /// Mode, owner and time of directories, set at the end: what is put into a directory changes its time.
+    /// Directory metadata, applied at the end because adding entries changes a directory's mtime.
     directories: BTreeMap<Vec<Vec<u8>>, EntryMetadata>,
     size: u64,
 }
@@ -288,7 +287,7 @@ impl Unpacker {
         }
     }
 
-    /// Deepest first: a directory that may not be written any more is not needed any more.
+    /// Applies directory metadata deepest first, so that a restrictive mode is set only after the children are done.
     fn finish(mut self) -> Result<(u64, Vec<PathBuf>), ArchiveError> {
         for (path, meta) in self.directories.iter().rev() {
             self.writer.finish_directory(path, meta).map_err(|error| {
@@ -315,7 +314,7 @@ impl Unpacker {
             .collect();
         implicit_dirs.retain(|path| !self.directories.contains_key(path));
         if self.destination == UnpackTarget::Layer {
-            // The same archive makes the same layer, whenever that is.
+            // Zero the mtime of implicit directories, so that unpacking is reproducible.
             for path in &implicit_dirs {
                 let result = self.writer.zero_timestamps(path);
                 result.map_err(|errno| ArchiveError::Write {
@@ -332,7 +331,7 @@ impl Unpacker {
     }
 }
 
-/// Why an entry could not be put in its place.
+/// An error while unpacking a single entry.
 #[derive(Debug)]
 enum EntryError {
     Rejected(&'static str),
@@ -352,7 +351,7 @@ impl From<rustix::io::Errno> for EntryError {
     }
 }
 
-/// The parts of a path, taken from the root of the layer.
+/// Splits an entry path into validated components, relative to the layer root.
 fn path_components(path: &[u8]) -> Result<Vec<Vec<u8>>, &'static str> {
     if path.is_empty() {
         return Err("has an empty name");
@@ -371,12 +370,12 @@ fn path_components(path: &[u8]) -> Result<Vec<Vec<u8>>, &'static str> {
     Ok(components)
 }
 
-/// A name that a directory can hold.
+/// Validates a single path component.
 fn validate_component(part: &[u8]) -> Result<&[u8], &'static str> {
-    /// The limit of file systems, in bytes.
+    /// The filesystem's `NAME_MAX`, in bytes.
     const MAX_COMPONENT_BYTES: usize = 255;
     match part {
-        b"" | b"." | b".." => Err("is a whiteout of nothing"),
+        b"" | b"." | b".." => Err("is a whiteout without a target"),
         part if part.len() > MAX_COMPONENT_BYTES => Err("has a name that is too long"),
         part => Ok(part),
     }

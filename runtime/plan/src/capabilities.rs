@@ -1,9 +1,9 @@
-//! Capabilities: their names, the default set, and what additions and removals make of it.
+//! Linux capabilities: names, the default set, and `CapAdd`/`CapDrop` resolution.
 
 use crate::error::PlanError;
 use crate::host_features::HostFeatures;
 
-/// All names without their prefix; the place in the list is the kernel's number.
+/// Capability names without `CAP_`, indexed by kernel capability number.
 const NAMES: [&str; 41] = [
     "CHOWN",
     "DAC_OVERRIDE",
@@ -48,18 +48,18 @@ const NAMES: [&str; 41] = [
     "CHECKPOINT_RESTORE",
 ];
 
-/// What a container gets that asks for nothing: Docker's default set.
+/// Docker's default capability set.
 pub(crate) const DEFAULT: u64 = 0xa804_25fb;
 
-/// The bit of a capability, written with or without `CAP_`, in any case.
+/// Returns a capability's bit. The name is case-insensitive and `CAP_` is optional.
 pub(crate) fn bit(name: &str) -> Option<u64> {
     let name = normalized_name(name);
     let number = NAMES.iter().position(|known| *known == name)?;
     Some(1 << number)
 }
 
-/// The set that a request comes to. `ALL` among the additions takes everything but what is dropped by name; `ALL`
-/// among the removals leaves what is added.
+/// Computes a container's capability set. Adding `ALL` grants everything not dropped by name; dropping `ALL`
+/// keeps only those added.
 pub(crate) fn resolve(add: &[String], drop: &[String], features: &HostFeatures) -> Result<u64, PlanError> {
     let (add_all, add) = parse_list("CapAdd", add)?;
     let (drop_all, drop) = parse_list("CapDrop", drop)?;
@@ -77,7 +77,7 @@ pub(crate) fn resolve(add: &[String], drop: &[String], features: &HostFeatures) 
     Ok(requested & available)
 }
 
-/// What the daemon can give at most.
+/// The capabilities that the daemon can grant.
 pub(crate) fn grantable(features: &HostFeatures) -> u64 {
     let known = u64::MAX
         .checked_shr(63_u32.saturating_sub(u32::from(features.last_capability)))

@@ -1,4 +1,4 @@
-//! Control groups: the container's directories, its limits, how it joins, and what of it the container sees.
+//! Plans a container's cgroup: directories, limits, joining, and the cgroup mounts inside the container.
 
 use std::path::{Path, PathBuf};
 
@@ -11,25 +11,25 @@ use crate::step::{
     DeviceControl, HostMount, HostStep, MountFlags, MountOption, NewMount, Propagation, StageStep,
 };
 
-/// Where a container sees control groups.
+/// The cgroup mount point inside a container.
 pub(crate) const CGROUP_MOUNT_POINT: &str = "/sys/fs/cgroup";
 
-/// The controllers of version 2 that limits need.
+/// The cgroup v2 controllers needed for resource limits.
 const DELEGATED_CONTROLLERS: [&str; 5] = ["cpuset", "cpu", "io", "memory", "pids"];
 
-/// Nothing but directories and links is in the tmpfs above the trees of version 1.
+/// Size of the tmpfs that holds the v1 hierarchies. It contains only directories and symlinks.
 const V1_TMPFS_SIZE: &str = "64k";
 
 /// The control group of one container.
 #[derive(Debug)]
 pub(crate) struct Cgroup<'a> {
     layout: &'a CgroupLayout,
-    /// The directories above the container's, relative to the mount points; those that are not there are made.
+    /// Ancestor cgroups, relative to the mount points. Missing ones are created.
     parents: Vec<PathBuf>,
     /// The container's directory, relative to the mount points.
     path: PathBuf,
     spec: &'a Spec,
-    /// Devices that were found for the container.
+    /// The host devices resolved for the container.
     devices: &'a [ResolvedDevice],
 }
 
@@ -56,12 +56,12 @@ impl<'a> Cgroup<'a> {
         })
     }
 
-    /// With the devices that were found for the container.
+    /// Sets the host devices resolved for the container.
     pub(crate) fn with_devices(self, devices: &'a [ResolvedDevice]) -> Self {
         Self { devices, ..self }
     }
 
-    /// Directories, limits and device rules.
+    /// Host steps that create the cgroup and apply limits and device rules.
     pub(crate) fn host_steps(&self) -> Result<Vec<HostStep>, PlanError> {
         let (mut steps, writes, devices) = match self.layout {
             CgroupLayout::V1 { hierarchies } => {
@@ -96,12 +96,12 @@ impl<'a> Cgroup<'a> {
             let path = self.directory(controller)?.join(file);
             steps.push(HostStep::WriteCgroup { path, value });
         }
-        // Without rules everything is allowed.
+        // A privileged container gets no device rules, which allows all devices.
         steps.extend(Some(devices).filter(|_| !self.spec.privileged));
         Ok(steps)
     }
 
-    /// Version 2: the directory that the container is born into.
+    /// On cgroup v2, the cgroup directory that the container process is cloned into.
     pub(crate) fn clone_target(&self) -> Option<PathBuf> {
         match self.layout {
             CgroupLayout::V1 { .. } => None,
@@ -109,7 +109,7 @@ impl<'a> Cgroup<'a> {
         }
     }
 
-    /// The file that counts kills for memory.
+    /// The cgroup file that counts OOM kills.
     pub(crate) fn oom_counter(&self) -> Option<PathBuf> {
         let file = if self.layout.is_v2() {
             "memory.events"
@@ -119,19 +119,19 @@ impl<'a> Cgroup<'a> {
         Some(self.directory("memory").ok()?.join(file))
     }
 
-    /// Joins every tree, and makes them the roots of what is seen.
+    /// Steps that join every hierarchy and then unshare the cgroup namespace.
     pub(crate) fn join(&self) -> Vec<StageStep> {
         let mut steps = self.join_running();
         steps.extend(self.unshare());
         steps
     }
 
-    /// Makes the directories that were joined the roots of what is seen.
+    /// The step that creates a private cgroup namespace rooted at the joined cgroups, if requested.
     pub(crate) fn unshare(&self) -> Option<StageStep> {
         (self.spec.cgroup_namespace == CgroupNamespace::Private).then_some(StageStep::UnshareCgroup)
     }
 
-    /// Joins every tree of a container that has its namespace already.
+    /// Steps that join every v1 hierarchy without creating a cgroup namespace.
     pub(crate) fn join_running(&self) -> Vec<StageStep> {
         let mut steps = Vec::new();
         if let CgroupLayout::V1 { hierarchies } = self.layout {
@@ -143,7 +143,7 @@ impl<'a> Cgroup<'a> {
         steps
     }
 
-    /// What the container sees of them, read-only.
+    /// Steps that mount cgroups inside the container, read-only unless it is privileged.
     pub(crate) fn mount_steps(&self) -> Vec<StageStep> {
         let flags = MountFlags {
             read_only: !self.spec.privileged,
@@ -179,8 +179,7 @@ impl<'a> Cgroup<'a> {
         }
     }
 
-    /// Makes what holds the trees of version 1 read-only too, once everything in it has been made. A mount of the user
-    /// on its place is the user's own.
+    /// Remounts the cgroup v1 tmpfs read-only once it is populated. Skipped if a user mount covers that path.
     pub(crate) fn remount_read_only(&self) -> Option<StageStep> {
         let path = PathBuf::from(CGROUP_MOUNT_POINT);
         let targets = [path.as_path(), Path::new("/sys")];
@@ -241,7 +240,7 @@ impl<'a> Cgroup<'a> {
         steps
     }
 
-    /// Every directory above the container's hands the controllers down.
+    /// Creates the v2 cgroup, enabling the controllers in each ancestor's `cgroup.subtree_control`.
     fn directories_v2(&self, mount: &Path, controllers: &[String]) -> Vec<HostStep> {
         let is_available = |name: &&&str| controllers.iter().any(|own| own == **name);
         let delegated: Vec<String> = DELEGATED_CONTROLLERS
@@ -281,8 +280,8 @@ impl<'a> Cgroup<'a> {
     }
 }
 
-/// The control group of a container, relative to the mount points: below its own parent, otherwise below the engine's,
-/// which is `parent`.
+/// A container's cgroup path, relative to the mount points: under its `CgroupParent` if set, otherwise under
+/// the engine's `parent`.
 #[must_use]
 pub fn cgroup_of(spec: &Spec, parent: &str) -> PathBuf {
     parent_components(spec, parent)
@@ -290,13 +289,13 @@ pub fn cgroup_of(spec: &Spec, parent: &str) -> PathBuf {
         .collect()
 }
 
-/// The names of the directories above the container's.
+/// The path components of the container's parent cgroup.
 fn parent_components<'a>(spec: &'a Spec, parent: &'a str) -> impl Iterator<Item = &'a str> {
     let parent = spec.cgroup_parent.as_deref().unwrap_or(parent);
     parent.split('/').filter(|part| !part.is_empty())
 }
 
-/// What has to be written to give a running container other limits, in an order that the kernel takes.
+/// Returns the cgroup writes that update a running container's limits, in an order the kernel accepts.
 ///
 /// # Errors
 /// When the kernel has no such controller.
@@ -315,7 +314,7 @@ pub fn update(
     steps.map(step).collect()
 }
 
-/// Only what differs; a limit that is gone is written as none.
+/// Returns writes for changed limits only. A removed limit is reset to unlimited.
 fn changes(old: &Limits, new: &Limits, v2: bool) -> Vec<CgroupWrite> {
     let all = if v2 { limits_v2 } else { limits_v1 };
     let (before, after) = (all(old), all(new));
@@ -334,7 +333,7 @@ fn changes(old: &Limits, new: &Limits, v2: bool) -> Vec<CgroupWrite> {
             Some((*controller, *file, unlimited_value(file)?.to_owned()))
         }),
     );
-    // Memory alone never exceeds memory with swap: the wider one grows first, and shrinks last.
+    // The memory limit must never exceed the memory+swap limit, so raise memory+swap first and lower it last.
     let index_of = |name: &str| writes.iter().position(|(_, file, _)| *file == name);
     let grows = match (old.memory_and_swap, new.memory_and_swap) {
         (Some(old), Some(new)) => new > old,
@@ -352,7 +351,7 @@ fn changes(old: &Limits, new: &Limits, v2: bool) -> Vec<CgroupWrite> {
     writes
 }
 
-/// What a file says without a limit; none for what cannot be taken back.
+/// The value that means unlimited for a cgroup file, or `None` if the setting cannot be reset.
 fn unlimited_value(file: &str) -> Option<&'static str> {
     match file {
         "pids.max" | "memory.max" | "memory.swap.max" => Some("max"),
@@ -362,7 +361,7 @@ fn unlimited_value(file: &str) -> Option<&'static str> {
     }
 }
 
-/// Makes sure that every limit can be set.
+/// Checks that the controller for every limit is available.
 pub(crate) fn check(limits: &Limits, layout: &CgroupLayout) -> Result<(), PlanError> {
     let writes = if layout.is_v2() {
         limits_v2(limits)
@@ -376,10 +375,10 @@ pub(crate) fn check(limits: &Limits, layout: &CgroupLayout) -> Result<(), PlanEr
     missing.map_or(Ok(()), |controller| Err(PlanError::NoController(controller)))
 }
 
-/// Controller, file and value.
+/// A cgroup write: controller, file name and value.
 type CgroupWrite = (&'static str, &'static str, String);
 
-/// A new directory is unlimited, so the limit on memory alone is set before the one that includes swap.
+/// A new cgroup is unlimited, so the memory limit must be set before the memory+swap limit.
 fn limits_v1(limits: &Limits) -> Vec<CgroupWrite> {
     let quota = |quota: Option<u64>| quota.map_or_else(|| "-1".to_owned(), |quota| quota.to_string());
     let cpu = limits.cpu_quota;
@@ -418,7 +417,7 @@ fn limits_v1(limits: &Limits) -> Vec<CgroupWrite> {
     with_value(values)
 }
 
-/// The file and the text of the weight of block devices. Docker's scale of 10 to 1000 is that of version 1.
+/// The cgroup file and value for the block I/O weight. Docker uses the v1 scale of 10 to 1000.
 fn io_weight(limits: &Limits) -> (&'static str, Option<String>) {
     match limits.io_weight {
         None => ("", None),
@@ -463,8 +462,8 @@ fn with_value<const N: usize>(values: [(&'static str, &'static str, Option<Strin
     values.into_iter().filter_map(given).collect()
 }
 
-/// Shares (2 to 262144, 1024 by default) as a weight (1 to 10000, 100 by default): on the curve through these three
-/// points that the other runtimes use.
+/// Converts v1 CPU shares (2 to 262144, default 1024) to a v2 weight (1 to 10000, default 100), using the
+/// same curve through these three points as other runtimes.
 fn shares_to_weight(shares: u64) -> u64 {
     if shares <= 2 {
         return 1;
@@ -477,7 +476,7 @@ fn shares_to_weight(shares: u64) -> u64 {
     let (mut low, mut high) = (1_u32, 10_000_u32);
     while low < high {
         let middle = low.midpoint(high);
-        // A rounding error must not turn an exact result into the next one.
+        // The epsilon keeps floating-point error from rounding an exact result up.
         if f64::from(middle).log10() + 1e-9 < target {
             low = middle + 1;
         } else {

@@ -1,4 +1,4 @@
-//! Devices: what stands in `/dev`, and what the device controller allows.
+//! Plans the contents of `/dev` and the device cgroup rules.
 
 use std::path::{Path, PathBuf};
 
@@ -6,7 +6,7 @@ use crate::host_features::HostFeatures;
 use crate::spec::{ResolvedDevice, Spec};
 use crate::step::{DeviceKind, DeviceRule, HostMount, MountFlags, Node, Propagation, StageStep};
 
-/// Name, major and minor number of every node.
+/// The default device nodes: name, major and minor number.
 const NODES: [(&str, u32, u32); 6] = [
     ("null", 1, 3),
     ("zero", 1, 5),
@@ -16,7 +16,7 @@ const NODES: [(&str, u32, u32); 6] = [
     ("tty", 5, 0),
 ];
 
-/// Name and text of every link.
+/// The default symlinks in `/dev`: name and target.
 const LINKS: [(&str, &str); 5] = [
     ("fd", "/proc/self/fd"),
     ("stdin", "/proc/self/fd/0"),
@@ -25,10 +25,11 @@ const LINKS: [(&str, &str); 5] = [
     ("ptmx", "pts/ptmx"),
 ];
 
-/// Readable by everybody: what they lead to is harmless.
+/// World-readable and writable, since these devices are harmless.
 const NODE_MODE: u32 = 0o666;
 
-/// Nodes and links in `/dev`. In a user namespace no node can be made: those of the host are mounted.
+/// Steps that create the default nodes and symlinks in `/dev`. `mknod` is not allowed in a user namespace, so
+/// the host's nodes are bind-mounted there.
 pub(crate) fn nodes(features: &HostFeatures, remapped: bool) -> Vec<StageStep> {
     let dev = Path::new("/dev");
     let node = |(name, major, minor): (&str, u32, u32)| {
@@ -53,7 +54,8 @@ pub(crate) fn nodes(features: &HostFeatures, remapped: bool) -> Vec<StageStep> {
     nodes.chain(LINKS.into_iter().chain(core).map(link)).collect()
 }
 
-/// Nodes of the host's devices, in directories that are made for them. What stands in `/dev` already stays.
+/// Steps that create nodes for the requested host devices, with their parent directories. Default `/dev`
+/// entries are not replaced.
 pub(crate) fn host_device_steps(devices: &[ResolvedDevice], remapped: bool) -> Vec<StageStep> {
     let dev = Path::new("/dev");
     let is_reserved = |path: &Path| {
@@ -91,7 +93,7 @@ pub(crate) fn host_device_steps(devices: &[ResolvedDevice], remapped: bool) -> V
     steps
 }
 
-/// A node of the host, in its place in the container.
+/// The step that bind-mounts a host device node into the container.
 fn bind_device(source: &Path, target: &Path) -> StageStep {
     StageStep::Bind(HostMount {
         source: source.to_owned(),
@@ -107,7 +109,7 @@ fn bind_device(source: &Path, target: &Path) -> StageStep {
     })
 }
 
-/// The rules of a container: the common ones, its own, and those of its devices.
+/// A container's device cgroup rules: the defaults, its custom rules, and one per requested device.
 pub(crate) fn rules_of(spec: &Spec, devices: &[ResolvedDevice]) -> Vec<DeviceRule> {
     let mut all = default_rules();
     for rule in spec
@@ -122,9 +124,9 @@ pub(crate) fn rules_of(spec: &Spec, devices: &[ResolvedDevice]) -> Vec<DeviceRul
     all
 }
 
-/// What a container may do: use the harmless devices and its terminals, and make any node without being able to open it.
+/// Default device rules: allow the harmless devices and terminals, plus `mknod` (but not open) for any device.
 fn default_rules() -> Vec<DeviceRule> {
-    /// `/dev/tty`, `/dev/console`, `/dev/ptmx` and the terminals behind it.
+    /// `/dev/tty`, `/dev/console`, `/dev/ptmx` and `/dev/pts/*`.
     const TERMINALS: [(u32, Option<u32>); 4] = [(5, Some(0)), (5, Some(1)), (5, Some(2)), (136, None)];
     let usable = |(major, minor): (u32, Option<u32>)| DeviceRule {
         kind: DeviceKind::Character,
@@ -152,7 +154,7 @@ fn default_rules() -> Vec<DeviceRule> {
         .collect()
 }
 
-/// What tells how busy the host is: hidden with the other paths.
+/// The `thermal_throttle` sysfs paths, which are masked because they reveal the host's load.
 pub(crate) fn thermal_paths(features: &HostFeatures) -> impl Iterator<Item = PathBuf> {
     features
         .thermal_throttle

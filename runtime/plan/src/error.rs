@@ -1,75 +1,75 @@
-//! Why there is no plan. Where Docker has a message of its own for a refusal, it is Docker's: programs look for its words.
+//! Planning errors. Messages match Docker's where it has one, because clients match on the text.
 
-/// Why a request is refused, or a container cannot be started as it is.
+/// An invalid request, or a container that cannot start with its current configuration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PlanError {
-    /// Something that is not done here.
+    /// An unsupported feature.
     #[error("not supported: {0}")]
     Unsupported(&'static str),
-    /// A value of an option for which other values are supported.
+    /// An unsupported value for a supported option.
     #[error("not supported: {option} {value:?}")]
     UnsupportedValue {
-        /// The option as the API calls it.
+        /// The option's name in the API.
         option: &'static str,
-        /// What was asked for.
+        /// The requested value.
         value: String,
     },
-    /// A value that cannot be.
+    /// An invalid option value.
     #[error("invalid {option}: {value:?}: {reason}")]
     Invalid {
-        /// The option as the API calls it.
+        /// The option's name in the API.
         option: &'static str,
-        /// What was asked for.
+        /// The requested value.
         value: String,
-        /// What is wrong with it.
+        /// Why the value is invalid.
         reason: &'static str,
     },
     /// A number that is out of range or contradicts another.
     #[error("{0}")]
     Limit(&'static str),
-    /// More CPUs than there are, or none.
+    /// The CPU limit is too small or exceeds the host's CPU count.
     #[error("Range of CPUs is from 0.01 to {available}.00, as there are only {available} CPUs available")]
     Cpus {
-        /// How many there are.
+        /// The host's CPU count.
         available: u32,
     },
-    /// A list of CPUs or memory nodes that cannot be read.
+    /// A malformed cpuset list.
     #[error("Invalid value {value} for cpuset {kind}: invalid format: {value}")]
     CpusetFormat {
         /// `cpus` or `mems`.
         kind: &'static str,
-        /// As asked for.
+        /// The requested list.
         value: String,
     },
-    /// CPUs or memory nodes that the host has not got.
+    /// The requested CPUs or memory nodes do not exist on the host.
     #[error("Requested {what} are not available - requested {requested}, available: {available}")]
     CpusetAbsent {
         /// `CPUs` or `memory nodes`.
         what: &'static str,
-        /// As asked for.
+        /// The requested list.
         requested: String,
-        /// What there is.
+        /// The list available on the host.
         available: String,
     },
-    /// A score for the OOM killer that the kernel does not take.
+    /// `OomScoreAdj` is out of range.
     #[error("Invalid value {0}, range for oom score adj is [-1000, 1000]")]
     OomScoreAdj(i64),
-    /// A way to isolate that only other systems have.
+    /// An isolation mode that Linux does not support.
     #[error("Invalid isolation: {0:?} - linux only supports 'default'")]
     Isolation(String),
-    /// A runtime that is not this one.
+    /// An unknown container runtime.
     #[error("Unknown runtime specified {0}")]
     Runtime(String),
-    /// The kernel has no such controller.
+    /// A required cgroup controller is unavailable.
     #[error("the kernel has no {0} cgroup controller, or it is not mounted")]
     NoController(&'static str),
-    /// Neither the request nor the image says what to run.
+    /// Neither the request nor the image specifies a command.
     #[error("No command specified")]
     NoCommand,
-    /// A restart policy that does not exist.
+    /// An unknown restart policy.
     #[error("invalid restart policy '{0}'")]
     RestartPolicy(String),
-    /// A log driver that does not exist here.
+    /// An unknown log driver.
     #[error("error looking up logging plugin {0}: plugin \"{0}\" not found")]
     LogDriver(String),
     /// An option that the log driver does not have.
@@ -80,7 +80,7 @@ pub enum PlanError {
         /// The driver.
         driver: &'static str,
     },
-    /// An exec of nothing.
+    /// An exec request without a command.
     #[error("No exec command specified")]
     NoExecCommand,
     /// A signal that does not exist.
@@ -94,114 +94,112 @@ pub enum PlanError {
     UnknownCapability {
         /// `CapAdd` or `CapDrop`.
         list: &'static str,
-        /// Without its prefix.
+        /// The capability name without `CAP_`.
         name: String,
     },
-    /// A capability that the daemon has not got itself.
+    /// The daemon itself lacks the requested capability.
     #[error("capability CAP_{0} cannot be added: the daemon itself does not have it")]
     CapabilityNotHeld(&'static str),
     /// A security option that does not exist.
     #[error("invalid --security-opt 2: {0:?}")]
     SecurityOption(String),
-    /// A bind that cannot be read.
+    /// A malformed bind specification.
     #[error("invalid volume specification: '{0}'")]
     Volume(String),
-    /// An option of a bind that is not known.
+    /// An unknown bind mount option.
     #[error("invalid mode: {0}")]
     VolumeMode(String),
-    /// Two mounts on one place.
+    /// Two mounts have the same target.
     #[error("Duplicate mount point: {0}")]
     DuplicateMount(String),
-    /// A path of a mount that is relative.
+    /// A mount path is not absolute.
     #[error("invalid mount path: '{0}' mount path must be absolute")]
     MountPath(String),
-    /// A way of travelling that mounts do not have.
+    /// An unknown mount propagation mode.
     #[error("invalid propagation mode: {0}")]
     Propagation(String),
-    /// A mount over everything.
+    /// The mount target is `/`.
     #[error("invalid specification: destination can't be '/'")]
     MountRoot,
-    /// What is wrong with a mount of a type.
+    /// Wraps an error with the type of the affected mount.
     #[error("invalid mount config for type \"{kind}\": {reason}")]
     InvalidMount {
         /// The type of the mount.
         kind: String,
-        /// What is wrong.
+        /// The underlying error.
         reason: Box<PlanError>,
     },
-    /// What is wrong with a bind.
+    /// Wraps an error with the affected bind specification.
     #[error("invalid volume specification: '{text}': {reason}")]
     Bind {
-        /// The bind.
+        /// The bind specification.
         text: String,
-        /// What is wrong.
+        /// The underlying error.
         reason: Box<PlanError>,
     },
-    /// A place where nothing may be mounted.
+    /// A forbidden mount target.
     #[error("invalid mount target {target:?}: {reason}")]
     MountTarget {
-        /// As asked for.
+        /// The requested target.
         target: String,
-        /// Why not.
+        /// Why the target is forbidden.
         reason: &'static str,
     },
-    /// An option of a tmpfs mount that is not known.
+    /// An unknown tmpfs mount option.
     #[error("invalid tmpfs option {0:?}")]
     TmpfsOption(String),
-    /// A resource limit that does not exist.
+    /// An unknown ulimit name.
     #[error("invalid ulimit type: {0}")]
     UlimitType(String),
-    /// A soft limit over the hard one.
+    /// A soft ulimit exceeds the hard limit.
     #[error("ulimit soft limit must be less than or equal to hard limit: {soft} > {hard}")]
     UlimitRange {
-        /// As asked for.
+        /// The requested soft limit.
         soft: i64,
-        /// As asked for.
+        /// The requested hard limit.
         hard: i64,
     },
-    /// A kernel setting that is not the container's own.
+    /// A sysctl that is not namespaced.
     #[error("sysctl '{0}' is not allowed")]
     Sysctl(String),
-    /// A setting of the network while the network is the host's.
+    /// A network sysctl for a container in the host's network namespace.
     #[error("sysctl {0:?} not allowed in host network namespace")]
     HostSysctl(String),
-    /// A setting of a namespace while the namespace is the host's.
+    /// A sysctl whose namespace is shared with the host.
     #[error("sysctl '{0}' is not allowed: its namespace is the host's")]
     SharedSysctl(String),
-    /// The kernel cannot filter system calls, or no filter is known for the machine.
-    #[error(
-        "no system call filter can be made for this kernel; ask for seccomp=unconfined to run without one"
-    )]
+    /// The kernel lacks seccomp, or the CPU architecture is unsupported.
+    #[error("cannot build a system call filter for this kernel; use seccomp=unconfined to run without one")]
     NoSeccomp,
-    /// A profile of AppArmor that the kernel does not have.
+    /// The AppArmor profile is not loaded.
     #[error("AppArmor profile {0:?} is not loaded")]
     NoProfile(String),
-    /// A label for what is the host's as a whole.
+    /// An attempt to relabel a protected host path for SELinux.
     #[error("SELinux relabeling of {0} is not allowed")]
     Relabel(String),
-    /// A filter that leaves no way into the container.
+    /// The seccomp profile blocks a syscall needed to fork safely into the container.
     #[error(
         "container {id}: its seccomp profile refuses {call}, so nothing can begin in it safely while others may trace it"
     )]
     SeccompBlocksFork {
-        /// Which container.
+        /// The container ID.
         id: String,
-        /// The call that it takes.
+        /// The blocked syscall.
         call: String,
     },
-    /// A user that the container does not know.
+    /// The user is not in the container's `/etc/passwd`.
     #[error("unable to find user {0}: no matching entries in passwd file")]
     NoSuchUser(String),
-    /// A group that the container does not know.
+    /// The group is not in the container's `/etc/group`.
     #[error("unable to find group {0}: no matching entries in group file")]
     NoSuchGroup(String),
-    /// A further group that the container does not know.
+    /// A supplementary group is not in the container's `/etc/group`.
     #[error("Unable to find group {0}: no matching entries in group file")]
     NoSuchSupplementaryGroup(String),
-    /// A user or group number that does not fit.
+    /// A UID or GID is out of range.
     #[error("uid or gid {0:?} is out of range: 0 to 4294967294")]
     IdOutOfRange(String),
-    /// More groups than the kernel takes.
+    /// More supplementary groups than the kernel allows.
     #[error("user {user:?} is in more than {limit} groups")]
     TooManyGroups {
         /// The user.
@@ -209,48 +207,48 @@ pub enum PlanError {
         /// The kernel's limit.
         limit: usize,
     },
-    /// What was chosen for the start does not fit the container.
+    /// The host resources assigned for this start do not match the container's spec.
     #[error("container {id}: {reason}")]
     Placement {
-        /// Which container.
+        /// The container ID.
         id: String,
-        /// What does not fit.
+        /// A description of the mismatch.
         reason: &'static str,
     },
-    /// A mode of a namespace that does not exist.
+    /// An invalid namespace mode.
     #[error("invalid {option} mode: {value}")]
     Mode {
         /// Which kind of namespace.
         option: &'static str,
-        /// As asked for.
+        /// The requested mode.
         value: String,
     },
-    /// The way in which a device may be used cannot be read.
+    /// Invalid device permissions.
     #[error("invalid device mode: {0}")]
     DeviceMode(String),
-    /// A rule for devices that cannot be read.
+    /// A malformed device cgroup rule.
     #[error("invalid device cgroup rule: '{0}'")]
     DeviceRule(String),
-    /// A name that no volume can have.
+    /// A volume name with invalid characters.
     #[error(
         "create {0}: \"{0}\" includes invalid characters for a local volume name, only \"[a-zA-Z0-9][a-zA-Z0-9_.-]\" are allowed. If you intended to pass a host directory, use absolute path"
     )]
     VolumeName(String),
-    /// A name of a volume that is too short.
+    /// A volume name that is too short.
     #[error("create {0}: volume name is too short, names should be at least two alphanumeric characters")]
     VolumeNameShort(String),
-    /// A mount whose description contradicts itself.
+    /// An inconsistent mount configuration.
     #[error("invalid mount config for type \"{kind}\": {reason}")]
     MountConfig {
         /// The type of the mount.
         kind: String,
-        /// What is wrong.
+        /// Why the configuration is invalid.
         reason: &'static str,
     },
-    /// A system call filter that cannot be made of what was sent.
+    /// An invalid seccomp profile.
     #[error("Decoding seccomp profile failed: {0}")]
     Profile(String),
-    /// The system call filter came out too long for the kernel.
+    /// The seccomp filter exceeds the kernel's instruction limit.
     #[error("system call filter has {0} instructions, the kernel takes 4096")]
     FilterTooLong(usize),
 }

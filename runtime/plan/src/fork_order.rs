@@ -1,5 +1,5 @@
-//! When a process begins among others that are there already. Whoever may trace there can take hold of it from then on,
-//! so by then it has no more rights than they have.
+//! Decides when to fork a process into an existing PID namespace. Processes there may `ptrace` it from that
+//! moment, so it must already have dropped its privileges.
 
 use crate::capabilities;
 use crate::error::PlanError;
@@ -9,20 +9,20 @@ use crate::sharing;
 use crate::spec::Spec;
 use crate::step::StageStep;
 
-/// Makes the new process a child of its maker's parent.
+/// `clone` flag that makes the new process a sibling of the caller.
 const CLONE_PARENT: u64 = 0x8000;
 
-/// Takes a terminal as the controlling one.
+/// `ioctl` request that sets the controlling terminal.
 const TIOCSCTTY: u64 = 0x540e;
 
-/// The number of processes of a user, which is limited last.
+/// The per-user process limit, which is applied last.
 const RLIMIT_NPROC: u32 = 6;
 
-/// Puts the birth into the steps by which a process gives up its rights: behind them all. A filter that refuses what a
-/// birth takes is loaded behind it, unless somebody could use the moment between.
+/// Inserts the fork step after all privilege-dropping steps. A seccomp filter that blocks a syscall needed
+/// for the fork is loaded after it instead, unless a tracer could exploit the gap.
 ///
 /// # Errors
-/// When there is such a filter, and the container may trace processes.
+/// If the filter blocks the fork and the container may use `ptrace`.
 pub(crate) fn insert_fork_step(
     mut steps: Vec<StageStep>,
     spec: &Spec,
@@ -41,7 +41,7 @@ pub(crate) fn insert_fork_step(
         && let Some(call) = seccomp::first_blocked(program, architecture, fork_syscalls(spec, terminal))
     {
         let has_capability = |bit| spec.capabilities & bit != 0;
-        // What others may whose processes are shared is not known here.
+        // The capabilities of other processes in a shared PID namespace are unknown, so assume that they can trace.
         if sharing::joins_pid_namespace(spec) || capabilities::bit("SYS_PTRACE").is_some_and(has_capability) {
             return Err(PlanError::SeccompBlocksFork {
                 id: spec.id.clone(),
@@ -54,7 +54,7 @@ pub(crate) fn insert_fork_step(
     Ok(steps)
 }
 
-/// What is called between the last step before a birth and the command.
+/// The syscalls made from the fork until the command is executed.
 fn fork_syscalls(spec: &Spec, terminal: bool) -> impl Iterator<Item = (&'static str, [u64; 6])> {
     let plain = ["close", "exit_group", "read", "setsid", "write"];
     let limit = spec.rlimits.iter().any(|limit| limit.resource == RLIMIT_NPROC);

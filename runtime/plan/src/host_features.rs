@@ -1,72 +1,72 @@
-//! What is known about the host. The daemon finds it out once, when it starts; a plan depends on nothing else of it.
+//! Host features, detected once at daemon startup. They are the only host state that planning depends on.
 
 use std::path::{Path, PathBuf};
 
 use crate::lsm::{AppArmor, Selinux};
 use crate::remap::IdMap;
 
-/// The host, as far as plans depend on it.
+/// The host properties that container planning depends on.
 #[allow(
     clippy::struct_excessive_bools,
     reason = "each is one independent property of the kernel"
 )]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostFeatures {
-    /// Where the control groups are.
+    /// The cgroup version and mount points.
     pub cgroup: CgroupLayout,
-    /// The kernel counts swap: `memory.memsw.limit_in_bytes` (v1) or `memory.swap.max` (v2) is there.
+    /// Whether swap accounting is available: `memory.memsw.limit_in_bytes` (v1) or `memory.swap.max` (v2) exists.
     pub swap_limit: bool,
-    /// The kernel limits CPU time: `cpu.cfs_quota_us` (v1) or `cpu.max` (v2) is there.
+    /// Whether CPU quotas are available: `cpu.cfs_quota_us` (v1) or `cpu.max` (v2) exists.
     pub cpu_quota: bool,
-    /// How the kernel weighs the use of block devices, if it does.
+    /// The cgroup file for block I/O weight, if supported.
     pub io_weight: Option<IoWeight>,
-    /// CPUs that are online.
+    /// Number of online CPUs.
     pub cpus: u32,
-    /// The CPUs that containers can be bound to, as the kernel lists them (`0-3,7`); empty when that is not known.
+    /// The CPUs available for cpusets, in kernel list format (`0-3,7`); empty if unknown.
     pub cpu_list: String,
-    /// The same of memory nodes.
+    /// The memory nodes available for cpusets, in kernel list format; empty if unknown.
     pub node_list: String,
-    /// All memory, in bytes.
+    /// Total memory, in bytes.
     pub memory_total: u64,
     /// The kernel's highest capability (`/proc/sys/kernel/cap_last_cap`).
     pub last_capability: u8,
     /// The daemon's bounding set, a bit for each capability: no container gets more.
     pub bounding: u64,
-    /// The kernel takes system call filters.
+    /// Whether the kernel supports seccomp filters.
     pub seccomp: bool,
     /// AppArmor, if it is enabled.
     pub apparmor: Option<AppArmor>,
     /// SELinux, if it is enabled.
     pub selinux: Option<Selinux>,
-    /// What the system call filter is made for; none on a machine that no filter can be made for.
+    /// The architecture for seccomp filters; `None` if unsupported.
     pub architecture: Option<Architecture>,
-    /// `/proc/kcore` is there.
+    /// Whether `/proc/kcore` exists.
     pub kcore: bool,
-    /// `/proc/sys/net/ipv6` is there.
+    /// Whether `/proc/sys/net/ipv6` exists.
     pub ipv6: bool,
     /// The numbers of the CPUs that have `/sys/devices/system/cpu/cpuN/thermal_throttle`, in order.
     pub thermal_throttle: Vec<u32>,
-    /// Which users of the host those of containers are, where the engine was told so: such a container has a user namespace
-    /// of its own.
+    /// The UID/GID mapping, if user namespace remapping is enabled. Each remapped container gets its own user
+    /// namespace.
     pub users: Option<IdMap>,
     /// `uname -r`
     pub kernel_release: String,
-    /// `uname -n`: the name that a container with the host's network gets.
+    /// `uname -n`: the hostname of containers on the host network.
     pub hostname: String,
-    /// Where the engine keeps everything; empty when that is not known.
+    /// The engine's data directory; empty if unknown.
     pub data_dir: PathBuf,
 }
 
-/// The file that takes the weight of a control group's use of block devices.
+/// The cgroup file that sets the block I/O weight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum IoWeight {
-    /// Version 1: `blkio.weight`
+    /// cgroup v1: `blkio.weight`
     Blkio,
-    /// Version 1 with the BFQ scheduler: `blkio.bfq.weight`
+    /// cgroup v1 with the BFQ scheduler: `blkio.bfq.weight`
     BlkioBfq,
-    /// Version 2 with the BFQ scheduler: `io.bfq.weight`
+    /// cgroup v2 with the BFQ scheduler: `io.bfq.weight`
     IoBfq,
-    /// Version 2: `io.weight`, on a scale of its own.
+    /// cgroup v2: `io.weight`, which uses a different scale.
     Io,
 }
 
@@ -83,7 +83,7 @@ impl IoWeight {
     }
 }
 
-/// A machine whose system calls are known by number.
+/// A CPU architecture for which Berth has a syscall table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Architecture {
     /// `x86_64`
@@ -92,27 +92,27 @@ pub enum Architecture {
     Aarch64,
 }
 
-/// Where the control groups are. A host with both versions is of the version that has `memory` and `pids`.
+/// The host's cgroup mounts. A hybrid host counts as the version that has the `memory` and `pids` controllers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CgroupLayout {
-    /// A tree for each controller.
+    /// cgroup v1: one hierarchy per controller.
     V1 {
-        /// All of them that are mounted, the named ones too, in the order of `/proc/self/mountinfo`.
+        /// All mounted hierarchies, including named ones, in `/proc/self/mountinfo` order.
         hierarchies: Vec<Hierarchy>,
     },
-    /// One tree for all.
+    /// cgroup v2: the unified hierarchy.
     V2 {
         /// Its mount point.
         mount: PathBuf,
-        /// What its root's `cgroup.controllers` says.
+        /// The contents of the root `cgroup.controllers`.
         controllers: Vec<String>,
     },
 }
 
-/// One tree of version 1.
+/// A cgroup v1 hierarchy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hierarchy {
-    /// Its controllers as they stand in its mount options, such as `cpu` and `cpuacct`; none in a named hierarchy.
+    /// The controllers in the mount options, such as `cpu` and `cpuacct`; empty for a named hierarchy.
     pub controllers: Vec<String>,
     /// The name of a hierarchy without controllers, such as `systemd`.
     pub name: Option<String>,
@@ -121,7 +121,7 @@ pub struct Hierarchy {
 }
 
 impl CgroupLayout {
-    /// Whether it is the unified hierarchy.
+    /// Whether the host uses cgroup v2.
     #[must_use]
     pub fn is_v2(&self) -> bool {
         match self {
@@ -130,7 +130,7 @@ impl CgroupLayout {
         }
     }
 
-    /// Where the controller's tree is mounted; none when it is not there.
+    /// The mount point of a controller's hierarchy, or `None` if it is unavailable.
     #[must_use]
     pub fn controller(&self, name: &str) -> Option<&Path> {
         match self {

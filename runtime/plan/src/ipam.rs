@@ -1,24 +1,24 @@
-//! Addresses of one subnet: which are taken, and which is next.
+//! IPv4 address allocation within a subnet.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-/// The addresses of a subnet, apart from the network's own, the gateway's (the first) and the broadcast address.
+/// A subnet's address pool, excluding the network, gateway (first host) and broadcast addresses.
 ///
-/// The search for a free address goes on behind the one that was given last, so that an address rests as long as
-/// possible after its release: whoever still talks to its old owner should not reach a new one.
+/// Allocation is round-robin, so that a released address is reused as late as possible and stale traffic does
+/// not reach a new owner.
 #[derive(Debug, Clone)]
 pub struct Pool {
-    /// The first and the last address that can be given; none in a subnet that is too small.
+    /// The first and last usable address; `None` if the subnet is too small.
     range: Option<(u32, u32)>,
-    /// What is given to those who do not mind; the same unless somebody chose a part of it.
+    /// The range for automatic allocation. It equals `range` unless an IP range was configured.
     dynamic_range: Option<(u32, u32)>,
     next: u32,
     taken: BTreeSet<u32>,
 }
 
 impl Pool {
-    /// All addresses of the subnet are free.
+    /// Creates a pool with all addresses free.
     #[must_use]
     pub fn new(network: Ipv4Addr, prefix_len: u8) -> Self {
         let host_bits = u32::MAX.checked_shr(u32::from(prefix_len)).unwrap_or(0);
@@ -33,8 +33,8 @@ impl Pool {
         }
     }
 
-    /// The same for a network whose gateway is any address of it. With a part of the subnet, only addresses of that are
-    /// given; any other can still be reserved. The kept addresses are given to nobody.
+    /// Creates a pool whose gateway may be any address. `ip_range` restricts automatic allocation, but other
+    /// addresses can still be reserved. `excluded` addresses are never assigned.
     #[must_use]
     pub fn with_range(
         (network, prefix_len): (Ipv4Addr, u8),
@@ -61,7 +61,7 @@ impl Pool {
         }
     }
 
-    /// Takes a free address; none when all are taken.
+    /// Allocates a free address, or returns `None` if the pool is exhausted.
     pub fn allocate(&mut self) -> Option<Ipv4Addr> {
         let (first, last) = self.dynamic_range?;
         let found = self
@@ -71,7 +71,7 @@ impl Pool {
         Some(Ipv4Addr::from(found))
     }
 
-    /// Takes this address, as when a running container is found that has it. Says whether it was free.
+    /// Reserves a specific address, for example that of a container already running. Returns whether it was free.
     pub fn reserve(&mut self, address: Ipv4Addr) -> bool {
         let address = u32::from(address);
         if self
@@ -84,12 +84,12 @@ impl Pool {
         }
     }
 
-    /// Gives an address back.
+    /// Returns an address to the pool.
     pub fn release(&mut self, address: Ipv4Addr) {
         self.taken.remove(&u32::from(address));
     }
 
-    /// Whether the subnet has this address and may give it to a container.
+    /// Whether the address is in the pool's usable range.
     #[must_use]
     pub fn contains(&self, address: Ipv4Addr) -> bool {
         let address = u32::from(address);
@@ -102,7 +102,7 @@ impl Pool {
         self.taken.insert(address)
     }
 
-    /// The lowest free address of a part: the first gap between those that are taken.
+    /// The lowest free address in `from..=to`.
     fn free_in(&self, from: u32, to: u32) -> Option<u32> {
         if from > to {
             return None;
@@ -160,7 +160,7 @@ mod tests {
             assert_ne!(next, first);
             pool.release(next);
         }
-        assert_eq!(pool.allocate(), Some(first), "after everybody else");
+        assert_eq!(pool.allocate(), Some(first), "reused after all other addresses");
     }
 
     #[test]
@@ -186,7 +186,7 @@ mod tests {
         assert_eq!(pool.allocate(), Some(address(18)));
         assert_eq!(pool.allocate(), Some(address(19)));
         assert_eq!(pool.allocate(), None);
-        assert!(pool.reserve(address(200)), "outside of the part");
+        assert!(pool.reserve(address(200)), "outside the IP range");
         assert!(!pool.reserve(address(1)), "the gateway");
         assert!(!pool.reserve(address(0)) && !pool.reserve(address(255)));
         let mut pool = Pool::with_range((address(0), 30), None, [address(2)]);
@@ -215,7 +215,8 @@ mod tests {
         assert_eq!(whole.allocate(), Some(Ipv4Addr::new(0, 0, 0, 3)));
     }
 
-    /// Whatever happens, no address is given twice, none outside of the range, and all are given before none is.
+    /// Under random operations, addresses are unique and in range, and allocation fails only when the pool is
+    /// exhausted.
     #[test]
     fn no_address_has_two_owners() {
         let mut pool = Pool::new(address(0), 27);

@@ -1,4 +1,4 @@
-//! What it takes to run a container, decided before the kernel is touched.
+//! Computes the steps needed to run a container, without making any system calls.
 
 #![forbid(unsafe_code)]
 

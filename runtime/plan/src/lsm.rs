@@ -1,4 +1,4 @@
-//! Profiles of AppArmor and labels of SELinux. Pure: what the host has comes in with its facts.
+//! AppArmor profiles and SELinux labels. No I/O: the host's features are passed in.
 
 use std::collections::BTreeSet;
 use std::fmt::{Display, Formatter};
@@ -11,29 +11,29 @@ use crate::host_features::HostFeatures;
 use crate::spec::Spec;
 use crate::step::{MountOption, StageStep};
 
-/// The profile that containers have where it is loaded; docker loads it.
+/// The default AppArmor profile, used if it is loaded. Docker loads it.
 pub const DEFAULT_PROFILE: &str = "docker-default";
 
-/// The word for no profile.
+/// The profile name that disables AppArmor confinement.
 pub(crate) const UNCONFINED: &str = "unconfined";
 
-/// AppArmor of a host.
+/// The host's AppArmor state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AppArmor {
     /// The profiles that are loaded.
     pub profiles: BTreeSet<String>,
 }
 
-/// SELinux of a host: the contexts that its policy has for containers.
+/// The container contexts defined by the host's SELinux policy.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Selinux {
-    /// Of their processes; none where the policy knows no containers.
+    /// The process context; `None` if the policy has no container support.
     pub process: Option<SelinuxContext>,
-    /// Of their files.
+    /// The file context.
     pub file: Option<SelinuxContext>,
 }
 
-/// `user:role:type[:level]`
+/// An SELinux context: `user:role:type[:level]`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SelinuxContext {
     user: String,
@@ -42,37 +42,37 @@ pub struct SelinuxContext {
     level: Option<String>,
 }
 
-/// The labels of a container, as text.
+/// A container's SELinux labels.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SelinuxLabels {
-    /// Of its processes; empty for those of whoever starts it.
+    /// The process label; empty to inherit the parent process's label.
     pub process: String,
-    /// Of its files.
+    /// The label of the container's files.
     pub mount: String,
 }
 
-/// Who else may use a file of the host that a container gets.
+/// The SELinux relabeling mode of a mount.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Relabel {
-    /// Other containers (`z`).
+    /// Shared with other containers (`z`).
     Shared,
-    /// Nobody (`Z`).
+    /// Private to this container (`Z`).
     Private,
 }
 
-/// The level that all containers dominate.
+/// The MCS level that all containers can access.
 const SHARED_LEVEL: &str = "s0";
 
-/// Categories that a pair is made of: the policies have 1024, and the last two stand for "no container".
+/// Number of MCS categories available for pairs. Policies have 1024; the last two are reserved to mean "no container".
 const CATEGORIES: u32 = 1022;
 
-/// The level of the files of a container that has no label.
+/// The MCS level of the files of a container with labeling disabled.
 const RESERVED_LEVEL: &str = "s0:c1022,c1023";
 
-/// The longest context, in bytes; the kernel's own limit for an attribute is a page.
+/// Maximum length of an SELinux context, in bytes. The kernel's limit for an attribute is one page.
 const MAX_CONTEXT_BYTES: usize = 1024;
 
-/// What belongs to the host as a whole: no container gets it under a label of its own. The list of docker's library.
+/// System paths that must never be relabeled for a container. The list comes from Docker's SELinux library.
 const NEVER_RELABELLED: [&str; 24] = [
     "/",
     "/bin",
@@ -101,7 +101,7 @@ const NEVER_RELABELLED: [&str; 24] = [
 ];
 
 impl SelinuxContext {
-    /// Takes a context apart; none for what is none.
+    /// Parses an SELinux context. Returns `None` if it is invalid.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let is_valid = |part: &str| !part.is_empty() && part.bytes().all(is_context_char);
@@ -121,7 +121,7 @@ impl SelinuxContext {
         })
     }
 
-    /// The same at another level.
+    /// Returns this context with a different MCS level.
     fn with_level(&self, level: &str) -> Self {
         Self {
             level: Some(level.to_owned()),
@@ -130,7 +130,7 @@ impl SelinuxContext {
     }
 }
 
-/// What contexts are written with.
+/// Whether a byte is allowed in an SELinux context.
 fn is_context_char(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"_-.,:".contains(&byte)
 }
@@ -145,10 +145,10 @@ impl Display for SelinuxContext {
     }
 }
 
-/// The profile that a container's processes are to have; none for that of whoever starts them.
+/// Selects a container's AppArmor profile. `None` inherits the parent process's profile.
 ///
 /// # Errors
-/// When the one that was asked for is not loaded.
+/// If the requested profile is not loaded.
 pub(crate) fn profile<'a>(
     requested: Option<&'a str>,
     privileged: bool,
@@ -166,7 +166,7 @@ pub(crate) fn profile<'a>(
     }
 }
 
-/// What an inspect document says about the profile.
+/// The AppArmor profile name reported by inspect.
 #[must_use]
 pub fn reported_profile<'a>(spec: &'a Spec, features: &'a HostFeatures) -> &'a str {
     match (&features.apparmor, &spec.apparmor) {
@@ -179,7 +179,7 @@ pub fn reported_profile<'a>(spec: &'a Spec, features: &'a HostFeatures) -> &'a s
     }
 }
 
-/// The label of the mounts of a container, where the host has SELinux.
+/// A container's mount label, if SELinux is enabled.
 #[must_use]
 pub fn mount_label<'a>(spec: &'a Spec, features: &HostFeatures) -> Option<&'a str> {
     features.selinux.as_ref()?;
@@ -187,7 +187,7 @@ pub fn mount_label<'a>(spec: &'a Spec, features: &HostFeatures) -> Option<&'a st
     Some(labels.mount.as_str()).filter(|label| !label.is_empty())
 }
 
-/// What makes the command run under its profile and its label.
+/// Steps that apply the SELinux process label and the AppArmor profile.
 ///
 /// # Errors
 /// When the profile is not loaded.
@@ -203,12 +203,12 @@ pub(crate) fn steps(spec: &Spec, features: &HostFeatures) -> Result<Vec<StageSte
     Ok(label.into_iter().chain(profile).collect())
 }
 
-/// The option that gives all files of a mount one label.
+/// The `context=` mount option, which labels all files of a mount.
 pub(crate) fn mount_option(spec: &Spec, features: &HostFeatures) -> Option<MountOption> {
     mount_label(spec, features).map(|label| MountOption::new("context", label))
 }
 
-/// The label of files of the host that a container gets.
+/// The SELinux label for relabeled host files.
 pub(crate) fn file_label(label: &str, mode: Relabel) -> String {
     match (mode, SelinuxContext::parse(label)) {
         (Relabel::Shared, Some(context)) if context.level.is_some() => {
@@ -218,24 +218,25 @@ pub(crate) fn file_label(label: &str, mode: Relabel) -> String {
     }
 }
 
-/// Whether a file of the host may get the label of a container. The path has no links in it.
+/// Whether a host path may be relabeled for a container. Symlinks must already be resolved.
 #[must_use]
 pub fn may_be_relabelled(path: &Path) -> bool {
     NEVER_RELABELLED.iter().all(|never| path != Path::new(never))
 }
 
-/// A level of two categories that no container has yet, begun with from the container's id; none when all are taken.
+/// Finds an unused MCS category pair, starting from an index derived from the container ID. Returns `None` if
+/// all are in use.
 pub(crate) fn free_level(id: &str, taken: &BTreeSet<String>) -> Option<String> {
     let count = CATEGORIES * (CATEGORIES - 1) / 2;
     let digits = id.get(..8).unwrap_or_default();
     let first = u32::from_str_radix(digits, 16).unwrap_or_default() % count;
-    // One more than are taken is enough.
+    // Trying `taken.len() + 1` levels is enough to find a free one.
     let tries = u32::try_from(taken.len()).unwrap_or(u32::MAX).min(count - 1);
     let mut levels = (0..=tries).map(|step| level((first + step) % count));
     levels.find(|level| !taken.contains(level))
 }
 
-/// Pairs in their order: c0,c1, c0,c2 … c1,c2 …
+/// Returns the nth MCS category pair in the order c0,c1, c0,c2 … c1,c2 …
 fn level(mut number: u32) -> String {
     let mut low = 0;
     while number >= CATEGORIES - 1 - low {
@@ -245,11 +246,11 @@ fn level(mut number: u32) -> String {
     format!("s0:c{low},c{}", low + 1 + number)
 }
 
-/// The labels of a new container: those of the host's policy, changed by options as a request has them behind `label=`.
-/// None where the policy has none for containers.
+/// Computes a new container's SELinux labels from the host policy and the `label=` security options. Returns
+/// `None` if the policy has no container contexts.
 ///
 /// # Errors
-/// What is no such option, and one that the policy has no use for.
+/// If an option is invalid or unsupported by the policy.
 pub(crate) fn labels(
     host: &Selinux,
     options: &[String],
@@ -297,7 +298,7 @@ pub(crate) fn labels(
     }))
 }
 
-/// The options that come to the label of another container, whose processes or memory are shared.
+/// Returns the label options that reproduce the label of a container whose PID or IPC namespace is shared.
 pub(crate) fn options_for_label(label: &str) -> Vec<String> {
     let Some(SelinuxContext {
         user,
@@ -317,7 +318,7 @@ pub(crate) fn options_for_label(label: &str) -> Vec<String> {
     parts.into_iter().chain(level).collect()
 }
 
-/// The level in a label.
+/// The MCS level of an SELinux label.
 #[must_use]
 pub fn level_of(label: &str) -> Option<String> {
     SelinuxContext::parse(label)?.level

@@ -1,4 +1,4 @@
-//! What a container's file system is put together from: system mounts, the user's, and files of its own.
+//! Plans a container's mounts: system filesystems, user mounts and the generated `/etc` files.
 
 use std::path::{Path, PathBuf};
 
@@ -10,23 +10,23 @@ use crate::sharing;
 use crate::spec::{Ipc, MountSource, Placement, Spec, UserMount, VolumeMount};
 use crate::step::{Command, HostMount, HostStep, MountFlags, MountOption, NewMount, Propagation, StageStep};
 
-/// Where the group `tty` is in every distribution: terminals belong to it.
+/// The GID of the `tty` group, which owns terminals. It is the same in all distributions.
 const TTY_GROUP: &str = "5";
 
-/// `/dev` holds nodes and links, no data.
+/// Size of the `/dev` tmpfs, which holds only device nodes and symlinks.
 const DEV_SIZE: &str = "65536k";
 
-/// Where a container has the program that reaps and passes signals on, and what that needs.
+/// Mount point of the init process (which reaps zombies and forwards signals) and its libraries.
 const INIT_DIR: &str = "/sbin/.berth-init";
 
-/// Files of the container's own directory, and where they appear.
+/// Files generated in the container's directory, and their mount targets.
 pub const GENERATED_ETC_FILES: [(&str, &str); 3] = [
     ("resolv.conf", "/etc/resolv.conf"),
     ("hostname", "/etc/hostname"),
     ("hosts", "/etc/hosts"),
 ];
 
-/// How mounts are flagged that hold no programs and no devices.
+/// The `nosuid,nodev,noexec` flags used for system mounts.
 pub(crate) fn system_mount_flags() -> MountFlags {
     MountFlags {
         nosuid: true,
@@ -36,7 +36,7 @@ pub(crate) fn system_mount_flags() -> MountFlags {
     }
 }
 
-/// Everything between attaching the root and pivoting to it.
+/// All mount steps between attaching the rootfs and `pivot_root`.
 pub(crate) fn stage_steps(
     spec: &Spec,
     features: &HostFeatures,
@@ -45,7 +45,7 @@ pub(crate) fn stage_steps(
 ) -> Vec<StageStep> {
     let user_mount_at = |target: &Path| spec.mounts.iter().find(|mount| mount.target == target);
     let replaced = |target: &str| user_mount_at(Path::new(target)).is_some();
-    // Devices of the host come with terminals, queues and memory.
+    // A bind mount of the host's `/dev` also brings `pts`, `mqueue` and `shm`.
     let host_devices = user_mount_at(Path::new(DEV));
     let mut steps = Vec::new();
     for mut mount in system_mounts(spec) {
@@ -71,7 +71,7 @@ pub(crate) fn stage_steps(
             steps.extend(shared_memory(spec, mount));
             continue;
         }
-        // Its file system is there already, without a label, and takes no other one.
+        // The mqueue filesystem already exists unlabeled and rejects `context=`, so label it after mounting.
         let queue = (mount.kind == "mqueue").then(|| mount.target.clone());
         steps.push(StageStep::Mount(mount));
         if let (Some(path), Some(label)) = (queue, lsm::mount_label(spec, features)) {
@@ -108,10 +108,10 @@ pub(crate) fn stage_steps(
     steps
 }
 
-/// File systems that are the container's own, and take a label when they are mounted.
+/// Per-container filesystem types that accept an SELinux `context=` mount option.
 const LABELED_FS_TYPES: [&str; 2] = ["tmpfs", "devpts"];
 
-/// A mount with the label of the container, if it takes one.
+/// Adds the container's SELinux label to a mount step, if the filesystem supports it.
 fn with_mount_label(mut step: StageStep, spec: &Spec, features: &HostFeatures) -> StageStep {
     if let StageStep::Mount(mount) = &mut step
         && LABELED_FS_TYPES.contains(&mount.kind.as_str())
@@ -121,7 +121,7 @@ fn with_mount_label(mut step: StageStep, spec: &Spec, features: &HostFeatures) -
     step
 }
 
-/// Files of the host that get the label of the container: its own, its volumes, and what was asked for.
+/// SELinux relabeling steps for the generated `/etc` files, volumes, and bind mounts with `z` or `Z`.
 pub(crate) fn relabel_steps(spec: &Spec, features: &HostFeatures, placement: &Placement) -> Vec<HostStep> {
     let Some(label) = lsm::mount_label(spec, features) else {
         return Vec::new();
@@ -130,7 +130,7 @@ pub(crate) fn relabel_steps(spec: &Spec, features: &HostFeatures, placement: &Pl
         path,
         label: lsm::file_label(label, relabel_mode),
     };
-    // Those of a network that is joined are the other container's too.
+    // When joining another container's network, the `/etc` files are shared with it.
     let (directory, relabel_mode) = match &placement.joined_dir {
         Some(directory) => (directory, Relabel::Shared),
         None => (&placement.container_dir, Relabel::Private),
@@ -146,7 +146,7 @@ pub(crate) fn relabel_steps(spec: &Spec, features: &HostFeatures, placement: &Pl
         .iter()
         .filter_map(|mount| match (&mount.source, mount.relabel) {
             (MountSource::Host { path, .. }, Some(relabel_mode)) => Some(relabel(path.clone(), relabel_mode)),
-            // Docker does so for every volume.
+            // Docker relabels every volume.
             (MountSource::Volume(volume), relabel_mode) => {
                 let relabel_mode = relabel_mode.unwrap_or(Relabel::Shared);
                 Some(relabel(volume_path(volume, placement), relabel_mode))
@@ -156,7 +156,8 @@ pub(crate) fn relabel_steps(spec: &Spec, features: &HostFeatures, placement: &Pl
     etc_files.chain(init).chain(user_mounts).collect()
 }
 
-/// The command, run by the init program, which is started by the loader that is beside it: nothing of the image is used.
+/// Wraps the command in the init process. Init is started by its bundled dynamic loader, so it needs nothing
+/// from the image.
 pub(crate) fn wrap_with_init(command: Command) -> Command {
     let init_path = |name: &str| format!("{INIT_DIR}/{name}");
     let mut argv = vec![
@@ -174,16 +175,13 @@ pub(crate) fn wrap_with_init(command: Command) -> Command {
     }
 }
 
-/// Where processes are seen.
 const PROC: &str = "/proc";
 
-/// Where devices are.
 const DEV: &str = "/dev";
 
-/// Where memory is shared.
 const SHM: &str = "/dev/shm";
 
-/// Its own, or that of whoever it shares memory with.
+/// The `/dev/shm` mount for the IPC mode: private, the host's, or another container's.
 fn shared_memory(spec: &Spec, private: NewMount) -> Option<StageStep> {
     match &spec.ipc {
         Ipc::Private | Ipc::Shareable => Some(StageStep::Mount(private)),
@@ -200,8 +198,8 @@ fn shared_memory(spec: &Spec, private: NewMount) -> Option<StageStep> {
     }
 }
 
-/// The container's own files and the mounts of the user, a directory before what is mounted in it. A file of the
-/// container's own gives way to a mount of the user on the same place.
+/// Mount steps for the generated `/etc` files and user mounts, parents before children. A user mount
+/// overrides a generated file at the same target.
 fn sorted_user_mounts(spec: &Spec, placement: &Placement) -> Vec<StageStep> {
     let generated = GENERATED_ETC_FILES.into_iter().map(|(name, target)| UserMount {
         target: PathBuf::from(target),
@@ -224,7 +222,7 @@ fn sorted_user_mounts(spec: &Spec, placement: &Placement) -> Vec<StageStep> {
     });
     let generated =
         generated.filter(|generated| spec.mounts.iter().all(|mount| mount.target != generated.target));
-    // Devices of the host are there already.
+    // A user mount on `/dev` was already handled with the system mounts.
     let user_mounts = spec.mounts.iter().filter(|mount| mount.target != Path::new(DEV));
     let mut mounts: Vec<UserMount> = generated.chain(user_mounts.cloned()).collect();
     mounts.sort_by_key(|mount| mount.target.components().count());
@@ -249,7 +247,7 @@ fn system_mounts(spec: &Spec) -> Vec<NewMount> {
         strictatime: true,
         ..MountFlags::default()
     };
-    // Terminals are devices.
+    // devpts holds device nodes, so it cannot be `nodev`.
     let terminals = MountFlags {
         nodev: false,
         ..system_mount_flags()
@@ -330,7 +328,7 @@ fn user_mount(mount: &UserMount, placement: &Placement) -> StageStep {
     }
 }
 
-/// Where the files of a volume are.
+/// The host path of a volume's data.
 fn volume_path(volume: &VolumeMount, placement: &Placement) -> PathBuf {
     placement.volumes_dir.join(&volume.name).join("_data")
 }

@@ -1,4 +1,4 @@
-//! The network of a container: namespace, ports, and the files that name things.
+//! Plans a container's networking: namespace, published ports, and the `hosts`, `hostname` and `resolv.conf` files.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -12,26 +12,26 @@ use crate::step::{Endpoint, HostStep, StageStep};
 /// Readable by everybody in the container.
 const FILE_MODE: u32 = 0o644;
 
-/// What every `/etc/hosts` begins with.
+/// The default entries of `/etc/hosts`.
 const DEFAULT_HOSTS: &str = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\nfe00::\tip6-localnet\n\
     ff00::\tip6-mcastprefix\nff02::1\tip6-allnodes\nff02::2\tip6-allrouters\n";
 
-/// Settings of a network of its own: everybody may ping and may serve ports below 1024.
+/// Default sysctls for a private network namespace: any user may ping and bind ports below 1024.
 const DEFAULT_SYSCTLS: [(&str, &str); 2] = [
     (PING_GROUP_RANGE, "0 2147483647"),
     ("net/ipv4/ip_unprivileged_port_start", "0"),
 ];
 
-/// Who may ping without a right.
+/// The sysctl that lists the groups allowed to ping without `CAP_NET_RAW`.
 const PING_GROUP_RANGE: &str = "net/ipv4/ping_group_range";
 
-/// Where the engine's resolver answers in a container's network.
+/// Address of the embedded DNS server inside a container.
 const RESOLVER: &str = "127.0.0.11";
 
-/// A name without a dot is asked for as it is: containers have such names.
+/// Query dotless names, such as container names, before trying search domains.
 const RESOLVER_OPTION: &str = "ndots:0";
 
-/// Makes sure that what was chosen fits the container.
+/// Checks that the assigned addresses and ports match the container's network mode.
 pub(crate) fn check(spec: &Spec, placement: &Placement) -> Result<(), PlanError> {
     let on_bridge = spec.network == Network::Bridge;
     let mismatch = |reason| {
@@ -57,10 +57,10 @@ pub(crate) fn check(spec: &Spec, placement: &Placement) -> Result<(), PlanError>
     Ok(())
 }
 
-/// Files, then ports and namespace, then what leads from the one to the other.
+/// Host steps that reserve ports, create the network namespace and then forward the ports into it.
 pub(crate) fn host_steps(spec: &Spec, features: &HostFeatures, placement: &Placement) -> Vec<HostStep> {
     let mut steps: Vec<HostStep> = placement.ports.iter().filter_map(reserve).collect();
-    // A network belongs to the users that it is made for.
+    // The user namespace must be created first, so that it owns the network namespace.
     let has_private_network = matches!(spec.network, Network::Bridge | Network::None);
     let users = sharing::id_map(spec, features).filter(|_| has_private_network);
     steps.extend(users.map(|map| HostStep::Users { map }));
@@ -84,14 +84,15 @@ pub(crate) fn host_steps(spec: &Spec, features: &HostFeatures, placement: &Place
     steps
 }
 
-/// What has ports lead to a place of a container that runs.
+/// Steps that publish ports to an endpoint of a running container.
 #[must_use]
 pub fn port_steps(ports: &[PublishedPort], endpoint: &Endpoint) -> Vec<HostStep> {
     let publish = ports.iter().filter_map(|port| publish(port, endpoint));
     ports.iter().filter_map(reserve).chain(publish).collect()
 }
 
-/// A port by itself is held by a socket. For a long row those would be too many: its rules are all that it has.
+/// Reserves a single host port by binding a socket. A large range would need too many sockets, so it only
+/// gets forwarding rules.
 fn reserve(port: &PublishedPort) -> Option<HostStep> {
     (port.more == 0).then_some(HostStep::ReservePort {
         protocol: port.protocol,
@@ -100,7 +101,7 @@ fn reserve(port: &PublishedPort) -> Option<HostStep> {
     })
 }
 
-/// Leads a port to the container, if it has an address of that family.
+/// Forwards a host port to the container, if it has an address of the same IP family.
 fn publish(port: &PublishedPort, endpoint: &Endpoint) -> Option<HostStep> {
     let address = match port.host_ip {
         IpAddr::V4(_) => IpAddr::V4(endpoint.address),
@@ -116,10 +117,10 @@ fn publish(port: &PublishedPort, endpoint: &Endpoint) -> Option<HostStep> {
     })
 }
 
-/// The container's own files.
+/// Steps that write the container's `hosts`, `hostname` and `resolv.conf`.
 pub(crate) fn etc_file_steps(spec: &Spec, features: &HostFeatures, placement: &Placement) -> Vec<HostStep> {
     if placement.joined_dir.is_some() {
-        // Those of the container whose network it is.
+        // Reuse the files of the container whose network is joined.
         return Vec::new();
     }
     let file = |name: &str, content: String| HostStep::WriteFile {
@@ -145,7 +146,7 @@ pub(crate) fn etc_file_steps(spec: &Spec, features: &HostFeatures, placement: &P
     ]
 }
 
-/// Enters the namespace that was made.
+/// The step that enters the container's new network namespace, if it has one.
 pub(crate) fn enter(spec: &Spec) -> Option<StageStep> {
     match spec.network {
         Network::Bridge | Network::None => Some(StageStep::EnterNetwork),
@@ -153,9 +154,9 @@ pub(crate) fn enter(spec: &Spec) -> Option<StageStep> {
     }
 }
 
-/// Kernel settings: the defaults of an own network unless the user set them, then the user's.
+/// Sysctl steps: the defaults for a private network unless overridden, followed by the user's.
 pub(crate) fn sysctl_steps(spec: &Spec, features: &HostFeatures, placement: &Placement) -> Vec<StageStep> {
-    // Without an IPv6 subnet nobody's router advertisements are to be believed.
+    // Disable IPv6 on interfaces without an IPv6 subnet, so that rogue router advertisements are ignored.
     let endpoints = placement.network.iter().chain(&placement.more_networks);
     let ipv4_only = endpoints.filter(|endpoint| features.ipv6 && endpoint.ipv6.is_none());
     let ipv6: Vec<String> = ipv4_only
@@ -163,7 +164,7 @@ pub(crate) fn sysctl_steps(spec: &Spec, features: &HostFeatures, placement: &Pla
         .collect();
     let ipv6 = ipv6.iter().map(|name| (name.as_str(), "1"));
     let own_network = matches!(spec.network, Network::Bridge | Network::None);
-    // The range of all groups is more than the groups of a user namespace.
+    // The default `ping_group_range` exceeds the GIDs mapped in a user namespace.
     let applies = |name: &str| name != PING_GROUP_RANGE || sharing::id_map(spec, features).is_none();
     let defaults = DEFAULT_SYSCTLS
         .into_iter()
@@ -178,8 +179,8 @@ pub(crate) fn sysctl_steps(spec: &Spec, features: &HostFeatures, placement: &Pla
         .collect()
 }
 
-/// What `/etc/hosts` of a container says. `host` is the address of the host in the engine's own network, which other
-/// networks reach as well.
+/// Generates a container's `/etc/hosts`. `host` is the host's address on the default bridge, which other
+/// networks can reach too.
 #[must_use]
 pub fn hosts<'a>(
     spec: &Spec,
@@ -198,7 +199,7 @@ pub fn hosts<'a>(
     if !spec.domainname.is_empty() {
         names = format!("{names}.{}", spec.domainname);
     }
-    // The host name may be a whole one by itself.
+    // The hostname may itself be fully qualified.
     if let Some((short, _)) = names.split_once('.') {
         names = format!("{names} {short}");
     }
@@ -215,8 +216,9 @@ fn push_hosts_line(text: &mut String, address: IpAddr, names: &str) {
     text.push_str(&format!("{address}\t{names}\n"));
 }
 
-/// What `/etc/resolv.conf` of a container says: the host's file with what the user replaced. Name servers on the host's loopback cannot be reached from another
-/// network and are left out there. With the engine's resolver it is the only server: it asks the others.
+/// Generates a container's `/etc/resolv.conf` from the host's, applying user overrides. Loopback name servers
+/// are dropped unless the container uses the host network. With embedded DNS, that is the only server listed
+/// and forwards to the others.
 #[must_use]
 pub fn resolv_conf(spec: &Spec, host_file: &str, resolver: bool) -> String {
     let fields = |kind: &'static str| {
@@ -234,7 +236,7 @@ pub fn resolv_conf(spec: &Spec, host_file: &str, resolver: bool) -> String {
     };
     let list = |overrides: &[String], kind: &'static str| -> Vec<String> {
         if overrides.is_empty() {
-            // The last line counts.
+            // The last matching line wins.
             fields(kind)
                 .next_back()
                 .into_iter()

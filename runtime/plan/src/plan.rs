@@ -1,15 +1,15 @@
-//! Puts the parts of a plan together, in the order in which they have to be done.
+//! Assembles the steps of a container start plan in execution order.
 //!
-//! Everything that a start can ask is decided here, before the kernel is touched: users, mounts, capabilities, the seccomp filter,
-//! addresses. What comes out is a flat list of steps with owned, absolute data:
+//! All decisions are made here, before any system call: users, mounts, capabilities, the seccomp filter and
+//! addresses. The result is a flat list of steps with owned data and absolute paths:
 //!
 //! ```text
 //!   host:   addresses, ports, cgroups          carried out by the engine, undone in reverse order
-//!   stage:  namespaces, mounts, rights, exec   carried out between clone and exec, where nothing may allocate
+//!   stage:  namespaces, mounts, caps, exec     carried out between clone and exec, where nothing may allocate
 //! ```
 //!
-//! So the executor decides nothing and reads no configuration, and a plan is a text that tests compare. Steps that decide for themselves
-//! would have to be tested on a kernel, one combination after the other.
+//! The executor therefore makes no decisions and reads no configuration, and tests can compare plans as text.
+//! Steps with their own logic would need every combination tested on a real kernel.
 
 use std::path::PathBuf;
 
@@ -22,16 +22,17 @@ use crate::step::{Command, HostStep, PLAN_VERSION, Plan, StageStep, Stdin};
 use crate::user::{Account, Accounts};
 use crate::{capabilities, devices, fork_order, lsm, mounts, network, seccomp, sharing};
 
-/// What a terminal is taken for unless somebody says otherwise; Docker's.
+/// The default `DEFAULT_TERM`, as in Docker.
 const DEFAULT_TERM: &str = "TERM=xterm";
 
-/// Directories of `PATH` that are searched; nobody has more, and the stage opens nothing beyond its plan.
+/// Maximum `PATH` directories searched for the command; far above real usage. The stage tries only the paths
+/// listed in its plan.
 const MAX_PATH_DIRS: usize = 256;
 
-/// Decides what it takes to start a container.
+/// Builds the plan for starting a container.
 ///
 /// # Errors
-/// Users and groups that the container does not know, and a placement that does not fit.
+/// If the user or a group is unknown in the container, or the placement does not match the spec.
 pub fn plan(spec: &Spec, features: &HostFeatures, placement: &Placement) -> Result<Plan, PlanError> {
     check(spec, placement)?;
     let accounts = Accounts {
@@ -56,10 +57,10 @@ pub fn plan(spec: &Spec, features: &HostFeatures, placement: &Placement) -> Resu
     })
 }
 
-/// Decides what it takes to run another process in a running container: its rights are those of the container.
+/// Builds the plan for an exec process, which gets the container's privileges.
 ///
 /// # Errors
-/// Users and groups that the container does not know.
+/// If the user or a group is unknown in the container.
 pub fn plan_exec(
     spec: &Spec,
     features: &HostFeatures,
@@ -122,10 +123,10 @@ pub fn plan_exec(
     })
 }
 
-/// The user and the group that a container's user is, by its own files.
+/// Resolves a user to a UID and GID, using the container's `passwd` and `group` files.
 ///
 /// # Errors
-/// When the container does not know it.
+/// If the user or group is unknown in the container.
 pub fn account(passwd: &str, group: &str, user: &str) -> Result<(u32, u32), PlanError> {
     let account = Accounts { passwd, group }.find(user, &[])?;
     Ok((account.credentials.uid, account.credentials.gid))
@@ -172,7 +173,7 @@ fn stage_steps(
     let users = sharing::enter_user_namespace(spec, features);
     let mut steps = Vec::new();
     if let Some(users) = &users {
-        // What root of the container has no right to.
+        // These steps need host privileges, so they run before entering the user namespace.
         steps.extend(group.join_running());
         steps.extend(oom_score(spec));
         steps.extend(limits(spec));
@@ -180,7 +181,7 @@ fn stage_steps(
     }
     steps.extend(sharing::steps(spec));
     if shared {
-        // It cannot be found by its number among the processes of another container yet.
+        // Do these now: the process has no entry yet in the other container's `/proc`.
         steps.extend(oom_score(spec).filter(|_| users.is_none()));
         steps.extend(lsm::steps(spec, features)?);
     }
@@ -210,7 +211,7 @@ fn stage_steps(
     Ok(steps)
 }
 
-/// What belongs to the file system and the namespaces, once the root is the root.
+/// Filesystem and namespace steps that run after `pivot_root`.
 fn post_pivot_steps(
     spec: &Spec,
     features: &HostFeatures,
@@ -258,7 +259,7 @@ fn post_pivot_steps(
     steps
 }
 
-/// What belongs to the process, while it is still root.
+/// Process setup steps that run before privileges are dropped.
 fn process_setup_steps(
     spec: &Spec,
     features: &HostFeatures,
@@ -307,8 +308,8 @@ fn workdir_and_stdio_steps(account: &Account, path: PathBuf, existing: bool) -> 
     steps
 }
 
-/// Gives up rights. The filter needs a right to be loaded, unless no program can gain any: then it is loaded last, so
-/// that what is done before it need not pass it.
+/// Steps that drop privileges. Loading a seccomp filter needs `CAP_SYS_ADMIN`, so it comes first. With
+/// `no_new_privs` it comes last instead, so that the earlier steps are not filtered.
 fn privilege_steps(
     spec: &Spec,
     features: &HostFeatures,
@@ -334,7 +335,7 @@ fn privilege_steps(
     })
 }
 
-/// Becomes the user, with these capabilities at most.
+/// Steps that switch to the user and restrict the process to `capabilities`.
 fn switch_user_steps(capabilities: u64, account: &Account) -> [StageStep; 3] {
     let usable = if account.credentials.uid == 0 {
         capabilities
@@ -351,7 +352,7 @@ fn switch_user_steps(capabilities: u64, account: &Account) -> [StageStep; 3] {
     ]
 }
 
-/// What the container has of its own goes before what its links give.
+/// The container's own environment variables take precedence over those from links.
 fn environment(spec: &Spec, placement: &Placement) -> Vec<String> {
     let name = |variable: &str| variable.split('=').next().unwrap_or_default().to_owned();
     let from_links = placement.link_env.iter();
@@ -374,8 +375,8 @@ fn command(argv: &[String], mut env: Vec<String>, account: &Account, terminal: b
     }
 }
 
-/// Where the command may be. Relative directories of `PATH` are not searched: a file in the working directory must not
-/// be taken for a command.
+/// Candidate paths for the executable. Relative `PATH` entries are skipped, so that a file in the working
+/// directory cannot be run by accident.
 fn candidates(name: &str, env: &[String]) -> Vec<String> {
     if name.contains('/') {
         return vec![name.to_owned()];

@@ -1,100 +1,100 @@
-//! Which users and groups of the host those of a container are, and the ranges of `/etc/subuid` and `/etc/subgid`.
+//! User namespace ID mapping, and parsing of `/etc/subuid` and `/etc/subgid`.
 
 use serde::{Deserialize, Serialize};
 
-/// A container has this many users and groups at least: images use ids up to 65534.
+/// Minimum number of mapped UIDs and GIDs, since images use IDs up to 65534.
 pub const MIN_MAPPED_IDS: u32 = 65_536;
 
-/// More lines of `/etc/subuid` are not looked at: a file of a million users is no table of users.
+/// Maximum lines read from `/etc/subuid`; a longer file is implausible.
 const MAX_LINES: usize = 100_000;
 
-/// What belongs to nobody that a container knows appears to it under this id; the kernel's overflow id.
+/// The kernel's overflow ID, shown for owners that are not mapped into a container.
 pub const OVERFLOW_ID: u32 = 65_534;
 
-/// Ids of the host, one after the other. The first is root's of the container.
+/// A contiguous range of host IDs. The first maps to root in the container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IdRange {
-    /// Never 0.
+    /// The first host ID; never 0.
     pub first: u32,
-    /// At least [`MIN_MAPPED_IDS`].
+    /// Number of IDs; at least [`MIN_MAPPED_IDS`].
     pub count: u32,
 }
 
 impl IdRange {
-    /// A range that is fit for containers.
+    /// Validates an ID range for use by containers.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// If the range starts at 0, is too small or overflows.
     pub fn new(first: u32, count: u32) -> Result<Self, &'static str> {
         if first == 0 {
-            return Err("it begins with root of the host");
+            return Err("it includes the host's root id");
         }
         if count < MIN_MAPPED_IDS {
             return Err("it has fewer than 65536 ids");
         }
-        // The highest number is no id.
+        // `u32::MAX` is not a valid ID.
         if first.checked_add(count).is_none() {
             return Err("it goes beyond the highest id");
         }
         Ok(Self { first, count })
     }
 
-    /// The host's id of a container's; none when the range has not got it.
+    /// Maps a container ID to a host ID, or `None` if it is out of range.
     #[must_use]
     pub fn to_host(self, id: u32) -> Option<u32> {
         (id < self.count).then(|| self.first + id)
     }
 
-    /// The container's id of one of the host.
+    /// Maps a host ID to a container ID.
     #[must_use]
     pub fn to_container(self, id: u32) -> Option<u32> {
         id.checked_sub(self.first).filter(|id| *id < self.count)
     }
 }
 
-/// The users and groups of all containers of an engine.
+/// The UID and GID mapping shared by all of an engine's containers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IdMap {
-    /// Users.
+    /// The UID range.
     pub users: IdRange,
-    /// Groups.
+    /// The GID range.
     pub groups: IdRange,
 }
 
 impl IdMap {
-    /// The host's ids of the container's root.
+    /// The host UID and GID of the container's root.
     #[must_use]
     pub fn root(self) -> (u32, u32) {
         (self.users.first, self.groups.first)
     }
 }
 
-/// Why a file of ranges has none.
+/// Why `/etc/subuid` or `/etc/subgid` has no usable range.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RangeError {
-    /// No line begins with the name or the number.
+    /// No line matches the owner's name or ID.
     #[error("there is no range of ids for {owner:?}")]
     Missing {
-        /// Who was looked for.
+        /// The name or ID that was looked up.
         owner: String,
     },
-    /// There are lines, and none of them will do.
+    /// The owner has entries, but none is usable.
     #[error("line {line} has no usable range of ids for {owner:?}: {reason}")]
     Unusable {
-        /// Who was looked for.
+        /// The name or ID that was looked up.
         owner: String,
-        /// The first such line, from 1 on.
+        /// The 1-based number of the first unusable line.
         line: usize,
-        /// What is wrong with it.
+        /// Why the line is unusable.
         reason: &'static str,
     },
 }
 
-/// The first range of `owner:first:count` lines that is large enough; the owner stands there by name or by number. Lines
-/// of others may be as they like.
+/// Returns the owner's first usable range from `owner:first:count` lines, matching by name or ID. Other
+/// owners' lines are not validated.
 ///
 /// # Errors
-/// When there is none for this owner.
+/// If the owner has no usable range.
 pub fn find_subid_range(text: &str, name: Option<&str>, id: Option<u32>) -> Result<IdRange, RangeError> {
     let number = id.map(|id| id.to_string());
     let owner = || name.or(number.as_deref()).unwrap_or_default().to_owned();
@@ -127,7 +127,7 @@ fn parse_range(text: &str) -> Result<IdRange, &'static str> {
 fn number(text: &str) -> Result<u32, &'static str> {
     let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     let number = digits.then(|| text.parse().ok()).flatten();
-    number.ok_or("a number is none, or too large")
+    number.ok_or("a number is invalid or too large")
 }
 
 #[cfg(test)]
@@ -187,9 +187,9 @@ mod tests {
             "web:1:99999999999999999999",
             "web:١:65536",
         ] {
-            assert_eq!(bad(line), message("a number is none, or too large"), "{line}");
+            assert_eq!(bad(line), message("a number is invalid or too large"), "{line}");
         }
-        assert_eq!(bad("web:0:65536"), message("it begins with root of the host"));
+        assert_eq!(bad("web:0:65536"), message("it includes the host's root id"));
         assert_eq!(bad("web:1:65535"), message("it has fewer than 65536 ids"));
         assert_eq!(
             bad("web:4294901760:65536"),

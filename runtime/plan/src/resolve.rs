@@ -1,4 +1,4 @@
-//! From a create request to a specification: what is not supported is refused by name, never ignored.
+//! Converts a create request into a container spec. Unsupported options are rejected by name, never ignored.
 
 mod devices;
 mod dns;
@@ -30,16 +30,16 @@ pub use security::{MASKED_PATHS, READ_ONLY_PATHS};
 pub use sharing::{ResolveContext, referenced_containers};
 pub use update::resolve_update;
 
-/// Bytes of `/dev/shm` when nobody says otherwise; Docker's.
+/// Default size of `/dev/shm` in bytes, as in Docker.
 const DEFAULT_SHM_BYTES: u64 = 64 * 1024 * 1024;
 
-/// Digits of the id that make the host name.
+/// Length of the container ID prefix used as the default hostname.
 const HOSTNAME_DIGITS: usize = 12;
 
-/// Checks and completes a create request.
+/// Validates a create request and fills in defaults.
 ///
 /// # Errors
-/// What is not supported, by name, and what cannot be.
+/// If an option is unsupported or invalid.
 pub fn resolve(
     request: &CreateRequest,
     image: &ImageConfig,
@@ -57,7 +57,7 @@ fn cgroup_namespace(mode: &str) -> CgroupNamespace {
     }
 }
 
-/// The same with what is known of other containers that the request names.
+/// Like [`resolve`], with data about the other containers that the request references.
 ///
 /// # Errors
 /// As [`resolve`].
@@ -100,7 +100,7 @@ pub fn resolve_with(
         domainname: process::domainname(&config.domainname)?,
         stdin: match (config.open_stdin, config.stdin_once) {
             (false, _) => Stdin::Null,
-            // A terminal has no end of input: that is a character on it.
+            // A TTY's input cannot be closed; EOF is a control character there.
             (true, true) if !config.tty => Stdin::Once,
             (true, _) => Stdin::Open,
         },
@@ -141,7 +141,7 @@ pub fn resolve_with(
     })
 }
 
-/// Lines and columns as clients write them; what does not fit is not known.
+/// Converts the API's `[rows, columns]`. Out-of-range values become 0 (unknown).
 fn terminal_size(size: &[u32]) -> TerminalSize {
     let part = |index: usize| size.get(index).and_then(|number| u16::try_from(*number).ok());
     TerminalSize {

@@ -1,4 +1,4 @@
-//! The system call filter: the default profile, made into a program for one machine and one set of capabilities.
+//! Seccomp: compiles a profile into a BPF program for a given architecture and capability set.
 
 mod custom;
 mod front;
@@ -22,26 +22,26 @@ use program::Action;
 use tables::SyscallTable;
 use verdict::{Syscall, verdict};
 
-/// The profile, as data: who may call what, under which condition.
+/// The default seccomp profile: the allowed syscalls and their conditions.
 const PROFILE: &str = include_str!("seccomp/default.json");
 
 const EPERM: u16 = 1;
 const ENOSYS: u16 = 38;
 
-/// The newest system call that the profile has judged, `file_setattr`: the same number on every machine. What is newer
-/// fails as on an old kernel, so that programs fall back.
+/// The newest syscall that the profile covers, `file_setattr`; its number is the same on all architectures.
+/// Newer syscalls fail with `ENOSYS`, so that programs fall back.
 const NEWEST_KNOWN_SYSCALL: u32 = 469;
 
-/// The kernel's limit for one filter.
+/// The kernel's instruction limit for one BPF filter.
 const MAX_INSTRUCTIONS: usize = 4096;
 
-/// The part of an answer that says what to do; the rest is data.
+/// Mask for the action bits of a seccomp return value; the rest is data.
 const ACTION_MASK: u32 = 0xffff_0000;
 
-/// The call is made.
+/// `SECCOMP_RET_ALLOW`.
 const ALLOW: u32 = 0x7fff_0000;
 
-/// The call is made, and told of.
+/// `SECCOMP_RET_LOG`: allow the syscall and log it.
 const LOG: u32 = 0x7ffc_0000;
 
 static DEFAULT_PROFILE: LazyLock<Profile> = LazyLock::new(|| {
@@ -57,7 +57,7 @@ struct Profile {
     errno_overrides: Vec<ErrnoRule>,
 }
 
-/// A call that is allowed only with certain arguments.
+/// A syscall that is allowed only with certain arguments.
 #[derive(Debug, Deserialize)]
 struct ArgumentRule {
     syscall: String,
@@ -67,8 +67,8 @@ struct ArgumentRule {
     unless_cap: Option<String>,
 }
 
-/// What an argument has to be. Only its low 32 bits are looked at: every call with a rule takes an `int`, or a `long` of
-/// which the kernel uses no more, so that high bits could only serve to get a forbidden value past the test.
+/// A condition on a syscall argument. Only the low 32 bits are compared: the kernel ignores the high bits of
+/// these arguments, so they could otherwise be used to bypass the check.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(tag = "op", rename_all = "snake_case")]
 enum ArgumentTest {
@@ -77,7 +77,7 @@ enum ArgumentTest {
     MaskZero { mask: u32 },
 }
 
-/// Calls that fail with an error of their own.
+/// Syscalls that fail with a specific errno.
 #[derive(Debug, Deserialize)]
 struct ErrnoRule {
     syscalls: Vec<String>,
@@ -93,14 +93,14 @@ enum Errno {
     NotImplemented,
 }
 
-/// The filters of containers with the usual capabilities. To make one takes a twentieth of a container's start.
+/// Cached filters for the default capability set. Compiling one takes about 5% of a container's start time.
 static DEFAULT_FILTERS: LazyLock<Vec<(Architecture, Vec<u64>)>> = LazyLock::new(|| {
     let architectures = [Architecture::X86_64, Architecture::Aarch64].into_iter();
     let compiled = architectures.map(|arch| Some((arch, compile_default(arch, capabilities::DEFAULT).ok()?)));
     compiled.flatten().collect()
 });
 
-/// The filter of a container with these capabilities.
+/// The default seccomp filter for a container with these capabilities.
 pub(crate) fn filter(architecture: Architecture, capabilities: u64) -> Result<Vec<u64>, PlanError> {
     let mut cached = DEFAULT_FILTERS
         .iter()
@@ -125,7 +125,7 @@ fn compile_default(architecture: Architecture, capabilities: u64) -> Result<Vec<
     Ok(program)
 }
 
-/// Makes the filter of a profile of one's own, in docker's format.
+/// Compiles a custom seccomp profile in Docker's format.
 pub(crate) fn compile_custom(
     profile: &str,
     architecture: Architecture,
@@ -151,8 +151,8 @@ pub(crate) fn compile_custom(
     Ok(program)
 }
 
-/// The calls that the profile of a container is to forbid and does not, since no machine that is known has them: they may be
-/// written wrong. By a profile that forbids what it does not name they are forbidden.
+/// Syscalls that a container's profile denies but that exist on no supported architecture, so they are likely
+/// typos. Empty for default-deny profiles, which block them anyway.
 pub fn unknown_syscalls(spec: &Spec, features: &HostFeatures) -> Vec<String> {
     let profile = spec.seccomp_profile.as_ref().filter(|_| spec.seccomp);
     let profile = profile.and_then(|profile| custom::parse(profile).ok());
@@ -170,12 +170,12 @@ pub fn unknown_syscalls(spec: &Spec, features: &HostFeatures) -> Vec<String> {
     names.into_iter().map(str::to_owned).collect()
 }
 
-/// Whether an answer lets a call through.
+/// Whether a seccomp return value allows the syscall.
 fn allows_syscall(return_value: u32) -> bool {
     [ALLOW, LOG].contains(&(return_value & ACTION_MASK))
 }
 
-/// The first of some calls, by name and arguments, that a filter does not let through.
+/// Returns the first of the given syscalls (name and arguments) that the filter blocks.
 pub(crate) fn first_blocked<'a>(
     program: &[u64],
     architecture: Architecture,
@@ -201,7 +201,7 @@ pub(crate) fn first_blocked<'a>(
         .map(|(name, _)| name)
 }
 
-/// What becomes of each call of one table; those that are missing are refused.
+/// The action for each syscall of one ABI. Syscalls not in the map are denied.
 fn actions(profile: &Profile, table: &SyscallTable, capabilities: u64) -> BTreeMap<u32, Action> {
     let held = |name: &str| capabilities::bit(name).is_some_and(|bit| capabilities & bit != 0);
     let is_exempt = |capability: &Option<String>| capability.as_deref().is_some_and(held);

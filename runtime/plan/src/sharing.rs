@@ -5,7 +5,7 @@ use crate::remap::IdMap;
 use crate::spec::{Ipc, NamespaceMode, Spec};
 use crate::step::{Namespace, StageStep};
 
-/// First of all steps: what is not shared is the process's own from its birth.
+/// Steps that join shared namespaces. They come first; all other namespaces are created by `clone`.
 pub(crate) fn steps(spec: &Spec) -> Vec<StageStep> {
     let processes = match &spec.processes {
         NamespaceMode::Own => None,
@@ -33,18 +33,18 @@ pub(crate) fn steps(spec: &Spec) -> Vec<StageStep> {
     .collect()
 }
 
-/// Its processes are among those of another container.
+/// Whether the container joins another container's PID namespace.
 pub(crate) fn joins_pid_namespace(spec: &Spec) -> bool {
     matches!(spec.processes, NamespaceMode::Container(_))
 }
 
-/// The users of a container that has a user namespace.
+/// The container's ID mapping, if it has a user namespace.
 pub(crate) fn id_map(spec: &Spec, features: &HostFeatures) -> Option<IdMap> {
     features.users.filter(|_| !spec.host_users)
 }
 
-/// Enters it. Who shares a namespace of another container shares its user namespace too: the kernel asks for rights in the
-/// one that a namespace belongs to.
+/// The step that enters the user namespace. Joining another container's namespace also means joining its user
+/// namespace, because the kernel checks capabilities in the owning one.
 pub(crate) fn enter_user_namespace(spec: &Spec, features: &HostFeatures) -> Option<StageStep> {
     let map = id_map(spec, features)?;
     Some(StageStep::EnterUsers {

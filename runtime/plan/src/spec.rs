@@ -1,4 +1,4 @@
-//! What a container is to be: a request that has been checked and completed, before anything of the host is chosen.
+//! The container spec: a validated create request with defaults applied, before any host resources are assigned.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -13,167 +13,168 @@ use crate::step::{
     ServicePort, Stdin, TerminalSize, is_zero,
 };
 
-/// A container, completely described. Kept in its record: every start makes a plan of it.
+/// A container's full configuration. It is stored in the container's record, and every start builds a plan from it.
 #[allow(clippy::struct_excessive_bools, reason = "each is one option of a request")]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Spec {
-    /// Letters, digits, `_`, `-` and `.`.
+    /// The container ID: letters, digits, `_`, `-` and `.`.
     pub id: String,
-    /// What the user calls it.
+    /// The container name.
     pub name: String,
-    /// The command and its arguments; at least one word.
+    /// The command and its arguments; never empty.
     pub command: Vec<String>,
-    /// `NAME=value`, without `HOME` unless somebody set it.
+    /// Environment as `NAME=value`. Includes `HOME` only if set explicitly.
     pub env: Vec<String>,
-    /// `user`, `user:group`, `uid`, `uid:gid` or nothing; looked up in the container's own files at every start.
+    /// `user`, `user:group`, `uid`, `uid:gid` or empty. Resolved from the container's `passwd` and `group`
+    /// files at every start.
     pub user: String,
-    /// More groups, by name or number.
+    /// Supplementary groups, by name or GID.
     pub groups: Vec<String>,
-    /// Absolute and clean.
+    /// The working directory; absolute and normalized.
     pub working_dir: PathBuf,
-    /// At most 64 bytes.
+    /// The hostname; at most 64 bytes.
     pub hostname: String,
-    /// At most 64 bytes; may be empty.
+    /// The domain name; at most 64 bytes, may be empty.
     pub domainname: String,
-    /// What standard input is.
+    /// How stdin is connected.
     pub stdin: Stdin,
-    /// It has a terminal, of this size at first.
+    /// The initial TTY size, if the container has a TTY.
     #[serde(default)]
     pub terminal: Option<TerminalSize>,
-    /// Which network it has.
+    /// The network mode.
     pub network: Network,
-    /// Ports to be published. Only a container on the bridge has any.
+    /// Ports to publish; only with bridge networking.
     pub published: Vec<PublishedPort>,
-    /// What asks it to end; 0 for the engine's default.
+    /// The stop signal; 0 for the engine's default.
     pub stop_signal: u8,
-    /// How long it is waited for after that, in seconds; negative for ever, none for the engine's default.
+    /// Seconds to wait after the stop signal. Negative waits forever; `None` uses the engine's default.
     pub stop_timeout: Option<i64>,
     /// Control group limits.
     pub limits: Limits,
-    /// A bit for each capability that its root user has.
+    /// Capability bitmask of the container's root user.
     pub capabilities: u64,
-    /// Has a system call filter.
+    /// Whether seccomp filtering is enabled.
     pub seccomp: bool,
-    /// No program gives more rights than its caller has.
+    /// Sets `no_new_privs`, so that `execve` cannot grant privileges.
     pub no_new_privileges: bool,
-    /// Only mounts can be written to.
+    /// Mounts the root filesystem read-only.
     pub readonly_rootfs: bool,
-    /// Mounts of the user, each on a place of its own.
+    /// User mounts, with unique targets.
     pub mounts: Vec<UserMount>,
-    /// Bytes of `/dev/shm`.
+    /// Size of `/dev/shm`, in bytes.
     pub shm_size: u64,
-    /// Hidden paths; with any, those of the CPUs' temperatures are hidden too.
+    /// Masked paths. If not empty, the CPU `thermal_throttle` paths are masked too.
     pub masked_paths: Vec<PathBuf>,
     /// Read-only paths.
     pub readonly_paths: Vec<PathBuf>,
     /// Resource limits.
     pub rlimits: Vec<Rlimit>,
-    /// Kernel settings: the path below `/proc/sys` and the value.
+    /// Sysctls: the path under `/proc/sys` and the value.
     pub sysctls: Vec<(String, String)>,
-    /// How willingly the kernel kills it for memory.
+    /// The OOM killer score adjustment.
     pub oom_score_adj: i32,
-    /// Lines of `/etc/hosts`.
+    /// Extra `/etc/hosts` entries.
     pub extra_hosts: Vec<ExtraHost>,
-    /// Replaces parts of `/etc/resolv.conf`.
+    /// Overrides for `/etc/resolv.conf`.
     pub dns: Dns,
-    /// Which control groups it sees.
+    /// The cgroup namespace mode.
     pub cgroup_namespace: CgroupNamespace,
-    /// The directory above its control group, clean and relative to the mount points, empty for the mount points
-    /// themselves; the engine's own without.
+    /// The parent cgroup, normalized and relative to the hierarchy root. Empty means the root; `None` means
+    /// the engine's default.
     #[serde(default)]
     pub cgroup_parent: Option<String>,
-    /// Where its output is kept.
+    /// Log storage settings.
     #[serde(default)]
     pub log: Log,
-    /// Every device of the host, no device rules, and what else the kernel shows can be changed.
+    /// Privileged mode: all host devices, no device cgroup rules, and writable `/proc` and `/sys`.
     #[serde(default)]
     pub privileged: bool,
-    /// A system call filter of one's own, as JSON; only with `seccomp`.
+    /// A custom seccomp profile as JSON; used only if `seccomp` is set.
     #[serde(default)]
     pub seccomp_profile: Option<String>,
-    /// Devices of the host that it gets.
+    /// Host devices passed to the container.
     #[serde(default)]
     pub devices: Vec<DeviceRequest>,
-    /// What it may do with devices besides.
+    /// Additional device cgroup rules.
     #[serde(default)]
     pub device_rules: Vec<DeviceRule>,
-    /// A process that reaps others and passes signals on runs the command.
+    /// Runs the command under an init process that reaps zombies and forwards signals.
     #[serde(default)]
     pub init: bool,
-    /// Which processes it sees.
+    /// The PID namespace mode.
     #[serde(default)]
     pub processes: NamespaceMode,
-    /// Whose shared memory and message queues it has.
+    /// The IPC namespace mode.
     #[serde(default)]
     pub ipc: Ipc,
-    /// Its users are the host's, also where those of other containers are not.
+    /// Uses the host's user namespace even if remapping is enabled (`--userns=host`).
     #[serde(default)]
     pub host_users: bool,
-    /// Its host name is the host's.
+    /// Uses the host's UTS namespace (`--uts=host`).
     #[serde(default)]
     pub host_names: bool,
-    /// Whose network it has; exactly if its network is [`Network::Joined`].
+    /// The container whose network is joined. Set if and only if `network` is [`Network::Joined`].
     #[serde(default)]
     pub network_of: Option<String>,
-    /// The AppArmor profile that was asked for; the default one without.
+    /// The requested AppArmor profile; `None` for the default.
     #[serde(default)]
     pub apparmor: Option<String>,
-    /// Its SELinux labels; none where the host had none for containers.
+    /// The SELinux labels; `None` if the host had no SELinux policy for containers.
     #[serde(default)]
     pub labels: Option<SelinuxLabels>,
 }
 
-/// Whose namespace a container has.
+/// Whether a namespace is private, the host's or another container's.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NamespaceMode {
-    /// Its own.
+    /// A private namespace.
     #[default]
     Own,
-    /// The host's.
+    /// The host's namespace.
     Host,
-    /// Another container's, by its id.
+    /// The namespace of the container with this ID.
     Container(String),
 }
 
-/// Whose shared memory and message queues a container has.
+/// A container's IPC namespace mode.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Ipc {
-    /// Its own, and nobody else's.
+    /// A private IPC namespace that other containers cannot join.
     #[default]
     Private,
-    /// Its own; others may join.
+    /// A private IPC namespace that other containers may join.
     Shareable,
-    /// Its own, without `/dev/shm`.
+    /// A private IPC namespace without `/dev/shm`.
     WithoutMemory,
-    /// The host's.
+    /// The host's IPC namespace.
     Host,
-    /// Another container's, by its id.
+    /// The IPC namespace of the container with this ID.
     Container(String),
 }
 
-/// A device of the host that a container gets. It is looked up at every start.
+/// A host device requested for a container. It is resolved at every start.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceRequest {
-    /// A device or a directory of devices; absolute and clean.
+    /// The host path of a device or a directory of devices; absolute and normalized.
     pub host: PathBuf,
-    /// Where it is in the container; absolute and clean.
+    /// The path in the container; absolute and normalized.
     pub container: PathBuf,
-    /// May be read.
+    /// Allows reading the device.
     pub read: bool,
-    /// May be written.
+    /// Allows writing the device.
     pub write: bool,
-    /// A node may be made.
+    /// Allows `mknod`.
     pub mknod: bool,
 }
 
-/// A device that was found on the host.
+/// A requested device, resolved to a device node on the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ResolvedDevice {
-    /// Where it is on the host; absolute.
+    /// The absolute path on the host.
     pub source: PathBuf,
-    /// Where it is in the container.
+    /// The path in the container.
     pub path: PathBuf,
-    /// Its kind.
+    /// Character or block device.
     pub kind: DeviceKind,
     /// Major number.
     pub major: u32,
@@ -181,20 +182,20 @@ pub struct ResolvedDevice {
     pub minor: u32,
     /// Permission bits.
     pub mode: u32,
-    /// Its user.
+    /// The owner's UID.
     pub uid: u32,
-    /// Its group.
+    /// The owner's GID.
     pub gid: u32,
-    /// What may be done with it.
+    /// The device cgroup rule that grants access.
     pub rule: DeviceRule,
 }
 
-/// Where the output of a container is kept.
+/// A container's log storage settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Log {
-    /// It is kept at all.
+    /// Whether output is stored.
     pub kept: bool,
-    /// How much of it; none for all.
+    /// Rotation limits; `None` for unlimited.
     pub limit: Option<LogLimit>,
 }
 
@@ -207,7 +208,7 @@ impl Default for Log {
     }
 }
 
-/// Which network a container has.
+/// A container's network mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Network {
@@ -215,80 +216,80 @@ pub enum Network {
     Bridge,
     /// Only `lo`.
     None,
-    /// The host's.
+    /// The host's network namespace.
     Host,
-    /// Another container's.
+    /// Another container's network namespace.
     Joined,
 }
 
-/// Which control groups a container sees.
+/// A container's cgroup namespace mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum CgroupNamespace {
-    /// Only its own, as the root.
+    /// The container sees only its own cgroup, as the root.
     Private,
-    /// Version 1: its own by their real paths. Version 2: all of the host.
+    /// The host's cgroup namespace. On v1 the container sees its own cgroups under their real paths; on v2 it
+    /// sees all of the host's.
     Host,
 }
 
-/// A port of the container that a port of the host leads to.
+/// A mapping from a host port to a container port.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PublishedPort {
     /// The container's port.
     pub container_port: u16,
     /// TCP or UDP.
     pub protocol: Protocol,
-    /// The address of the host, `0.0.0.0` or `::` for all of the family.
+    /// The host address; `0.0.0.0` or `::` for all addresses of that family.
     pub host_ip: IpAddr,
-    /// The port of the host; 0 for any that is free.
+    /// The host port; 0 to pick any free port.
     pub host_port: u16,
-    /// The last port of a range that begins with that one, of which any free one will do; 0 without a range.
+    /// If not 0, any free port in `host_port..=last_port` may be used.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub last_port: u16,
-    /// So many further ports of the container are published in the same way, each at the next port of the host. No sockets hold
-    /// those of such a row.
+    /// Number of additional consecutive ports in this mapping. Such ranges are not reserved with sockets.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub more: u16,
 }
 
-/// A mount that the user asked for.
+/// A user-requested mount.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserMount {
-    /// Absolute and clean.
+    /// The mount target; absolute and normalized.
     pub target: PathBuf,
-    /// How.
+    /// The mount flags.
     pub flags: MountFlags,
-    /// What.
+    /// The mount source.
     pub source: MountSource,
-    /// Its files get the container's label, on a host with SELinux.
+    /// The SELinux relabeling mode (`z` or `Z`), if SELinux is enabled.
     #[serde(default)]
     pub relabel: Option<Relabel>,
 }
 
-/// What is mounted.
+/// The source of a mount.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MountSource {
-    /// A file or directory of the host.
+    /// A bind mount of a host file or directory.
     Host {
-        /// Absolute and clean.
+        /// The host path; absolute and normalized.
         path: PathBuf,
-        /// With everything that is mounted below it.
+        /// Includes submounts.
         recursive: bool,
-        /// Which later mounts travel between the host and the container.
+        /// The mount propagation mode.
         #[serde(default)]
         propagation: Propagation,
-        /// A directory that is missing is made.
+        /// Creates the host directory if it is missing.
         #[serde(default)]
         make: bool,
-        /// Everything that is mounted below it becomes read-only with it.
+        /// Applies the read-only flag to submounts too.
         #[serde(default = "yes")]
         read_only_below: bool,
     },
-    /// A volume of the engine.
+    /// An engine-managed volume.
     Volume(VolumeMount),
-    /// A file system in memory.
+    /// A tmpfs mount.
     Tmpfs {
-        /// Its options.
+        /// The tmpfs mount options.
         options: Vec<MountOption>,
     },
 }
@@ -297,52 +298,52 @@ fn yes() -> bool {
     true
 }
 
-/// A volume in a container.
+/// A volume mounted in a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeMount {
-    /// Its name; empty until a name has been chosen for one that the request does not name.
+    /// The volume name. For an anonymous volume it is empty until one is generated.
     pub name: String,
-    /// The request does not name it: it goes with the container when that is asked for.
+    /// Whether the volume is anonymous, and so can be removed together with the container.
     pub anonymous: bool,
-    /// An empty one is filled with what the image has in its place.
+    /// Populates an empty volume with the image's files at the mount target.
     pub copy: bool,
-    /// Labels of a volume that is made for it.
+    /// Labels to set if the volume has to be created.
     pub labels: BTreeMap<String, String>,
-    /// Options of the driver of a volume that is made for it.
+    /// Driver options to use if the volume has to be created.
     pub options: BTreeMap<String, String>,
 }
 
-/// Limits of a control group. What is not set is not limited.
+/// cgroup resource limits. Unset means unlimited.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
-    /// Bytes of memory.
+    /// Memory limit, in bytes.
     pub memory: Option<u64>,
-    /// Bytes of memory and swap together; only with `memory`.
+    /// Memory plus swap limit, in bytes; requires `memory`.
     pub memory_and_swap: Option<u64>,
-    /// Bytes that reclaim leaves alone (v2) or aims at (v1).
+    /// Memory soft limit in bytes: protected from reclaim (v2), or the reclaim target (v1).
     pub memory_reservation: Option<u64>,
-    /// 0 to 100; version 1 only.
+    /// Swappiness, 0 to 100; cgroup v1 only.
     pub swappiness: Option<u8>,
-    /// Over the limit it waits and is not killed; version 1 only.
+    /// Blocks at the memory limit instead of OOM-killing; cgroup v1 only.
     pub oom_kill_disable: bool,
-    /// Relative weight, 2 to 262144.
+    /// Relative CPU weight, 2 to 262144.
     pub cpu_shares: Option<u64>,
-    /// CPU time.
+    /// The CFS quota and period.
     pub cpu_quota: Option<CpuQuota>,
     /// A list of CPUs, such as `0-1,3`.
     pub cpuset_cpus: Option<String>,
     /// A list of memory nodes.
     pub cpuset_mems: Option<String>,
-    /// Relative weight of the use of block devices, 10 to 1000, and where it is written.
+    /// The cgroup file for the block I/O weight, and the weight (10 to 1000).
     pub io_weight: Option<(IoWeight, u16)>,
-    /// Processes and threads.
+    /// Maximum number of processes and threads.
     pub pids: Option<u64>,
 }
 
 /// CPU time in each period, in microseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CpuQuota {
-    /// What may be used; none for all of it.
+    /// CPU time allowed per period; `None` for unlimited.
     pub quota: Option<u64>,
     /// The length of a period.
     pub period: u64,
@@ -351,13 +352,13 @@ pub struct CpuQuota {
 /// A line of `/etc/hosts`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExtraHost {
-    /// The name.
+    /// The hostname.
     pub name: String,
-    /// Its address; none for the host itself as the container sees it.
+    /// The IP address; `None` for `host-gateway`.
     pub address: Option<IpAddr>,
 }
 
-/// Parts of `/etc/resolv.conf`; an empty part is taken from the host.
+/// Overrides for `/etc/resolv.conf`. Empty lists are inherited from the host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Dns {
     /// Name servers.
@@ -368,78 +369,78 @@ pub struct Dns {
     pub options: Vec<String>,
 }
 
-/// What has been chosen for one start of a container.
+/// The host resources and files resolved for one start of a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Placement {
-    /// The directory of its log, hosts, hostname and resolv.conf; it is there.
+    /// The existing directory for the container's log, `hosts`, `hostname` and `resolv.conf`.
     pub container_dir: PathBuf,
     /// The container's `/etc/passwd`; empty when there is none.
     pub passwd: String,
     /// The container's `/etc/group`; empty when there is none.
     pub group: String,
-    /// Its first place in a network; only if its network is the bridge.
+    /// The primary network endpoint; only with bridge networking.
     pub network: Option<Endpoint>,
-    /// Its places in other networks, each with an interface of another name.
+    /// Endpoints in additional networks, each with a distinct interface name.
     pub more_networks: Vec<Endpoint>,
-    /// The engine's resolver answers it.
+    /// Whether the container uses the embedded DNS server.
     pub resolver: bool,
-    /// Other containers that it is linked to.
+    /// Linked containers.
     pub links: Vec<LinkedHost>,
-    /// Ports of services elsewhere that it is linked to.
+    /// Ports of linked remote services.
     pub services: Vec<ServicePort>,
-    /// Variables of its environment unless it has its own, as `NAME=value`.
+    /// Link environment variables, as `NAME=value`. The container's own take precedence.
     pub link_env: Vec<String>,
-    /// The host's address in the engine's own network.
+    /// The host's address on the default bridge.
     pub host: Ipv4Addr,
     /// The host's `/etc/resolv.conf`.
     pub resolv_conf: String,
     /// The host's `/etc/hosts`, for a container with the host's network.
     pub hosts: String,
-    /// The engine's own directory in each hierarchy, relative to the mount point; for a container without one of its own.
+    /// The engine's default parent cgroup, relative to the hierarchy root.
     pub cgroup_parent: String,
-    /// The published ports, with every host port chosen.
+    /// The published ports, with all host ports assigned.
     pub ports: Vec<PublishedPort>,
-    /// The devices that were found for the container's wishes; for a privileged one all of the host.
+    /// The resolved devices; all host devices for a privileged container.
     pub devices: Vec<ResolvedDevice>,
     /// The directory with the hosts, hostname and resolv.conf of the container whose network is joined.
     pub joined_dir: Option<PathBuf>,
-    /// Where volumes are: `NAME/_data` below it.
+    /// The volumes directory. Each volume's data is in `NAME/_data`.
     pub volumes_dir: PathBuf,
-    /// Where the init program is: a directory with `run` and what it needs.
+    /// The directory with the init binary (`run`) and its libraries.
     pub init_dir: PathBuf,
 }
 
-/// A container that another one is linked to.
+/// The `/etc/hosts` entry for a linked container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkedHost {
-    /// Where it is.
+    /// The linked container's address.
     pub address: Ipv4Addr,
-    /// What it is called: names with blanks between them.
+    /// Space-separated hostnames.
     pub names: String,
 }
 
-/// Another process in a running container: a request that has been checked and completed.
+/// A validated exec request, with defaults applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExecSpec {
-    /// Letters and digits.
+    /// The exec ID: letters and digits.
     pub id: String,
-    /// The command and its arguments; at least one word.
+    /// The command and its arguments; never empty.
     pub command: Vec<String>,
-    /// `NAME=value`, the container's and its own.
+    /// The container's environment merged with the exec's, as `NAME=value`.
     pub env: Vec<String>,
-    /// As in [`Spec::user`]; the container's own without.
+    /// As in [`Spec::user`]; `None` for the container's user.
     pub user: Option<String>,
-    /// Absolute and clean; the container's own without.
+    /// Absolute and normalized; `None` for the container's working directory.
     pub working_dir: Option<PathBuf>,
-    /// What standard input is.
+    /// How stdin is connected.
     pub stdin: Stdin,
-    /// It has a terminal, of this size at first.
+    /// The initial TTY size, if the process has a TTY.
     pub terminal: Option<TerminalSize>,
-    /// It has every right that the daemon can give.
+    /// Grants all capabilities that the daemon has.
     pub privileged: bool,
 }
 
-/// What is known of a running container when a process is added to it.
+/// The data about a running container that is needed to plan an exec.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExecPlacement {
     /// The container's `/etc/passwd`; empty when there is none.

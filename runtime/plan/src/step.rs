@@ -1,4 +1,4 @@
-//! What is done to start a container: owned, absolute, resolved data. The executor carries it out and decides nothing.
+//! The steps that start a container, as fully resolved data. The executor runs them without making decisions.
 
 mod display;
 mod endpoint;
@@ -13,90 +13,91 @@ use crate::remap::IdMap;
 
 pub use endpoint::{Endpoint, Endpoint6, ServicePort};
 
-/// The version of [`Plan`] that this crate makes and the executor understands.
+/// The [`Plan`] format version shared by this crate and the executor.
 pub const PLAN_VERSION: u32 = 1;
 
-/// A complete start plan. It is handed to the keeper as it is, and kept in the container's record so that what it made
-/// on the host can be undone later.
+/// A complete container start plan. It is passed to the keeper and stored in the container's record, so that
+/// its host changes can be undone later.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
     /// Always [`PLAN_VERSION`].
     pub version: u32,
     /// The container's id: letters, digits, `_`, `-` and `.`.
     pub id: String,
-    /// The json-file log; made with mode 0640 when it is not there, else appended to. Without it nothing is kept.
+    /// The json-file log, created with mode 0640 or appended to. `None` disables logging.
     pub log_path: Option<PathBuf>,
-    /// How much of the log is kept; none for all of it.
+    /// Log rotation limits; `None` for unlimited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log_limit: Option<LogLimit>,
-    /// What the container's standard input is.
+    /// How the container's stdin is connected.
     pub stdin: Stdin,
-    /// cgroup v2: the directory that the process is born into. On v1 it joins by [`StageStep::JoinCgroup`].
+    /// cgroup v2: the cgroup that the process is cloned into. On v1 it joins through [`StageStep::JoinCgroup`].
     pub born_in: Option<PathBuf>,
-    /// The file with the line `oom_kill N`: `memory.oom_control` on v1, `memory.events` on v2. Without it no container is
-    /// ever reported as killed for memory.
+    /// The file with the `oom_kill N` counter: `memory.oom_control` on v1, `memory.events` on v2. With
+    /// `None`, OOM kills are not reported.
     pub oom_counter: Option<PathBuf>,
-    /// Done by the daemon, in this order, before anything of the container runs. Undone in reverse.
+    /// Steps that the daemon runs in order before the container starts. They are undone in reverse.
     #[serde(serialize_with = "plan::undoable")]
     pub host: Vec<HostStep>,
-    /// Done by the first process, in this order. It has pid, mount, UTS and IPC namespaces of its own already, unless
-    /// it enters a container that runs ([`StageStep::EnterContainer`]).
+    /// Steps that the child process runs in order before exec. It already has new PID, mount, UTS and IPC
+    /// namespaces, unless it enters a running container ([`StageStep::EnterContainer`]).
     pub stage: Vec<StageStep>,
 }
 
-/// How much of a log is kept: full files are renamed, `NAME.1` the newest of them, and the oldest goes.
+/// Log rotation limits. `NAME.1` is the newest rotated file, and the oldest is deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogLimit {
-    /// A file of this many bytes is full; the record that goes over it is its last.
+    /// Size in bytes at which a file is rotated. The record that crosses the limit is still written to it.
     pub max_size: u64,
-    /// How many files there are, with the one that is written; with one alone it is emptied when it is full.
+    /// Maximum number of log files, including the active one. With 1, the file is truncated when full.
     pub max_files: u32,
 }
 
 /// The container's standard input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stdin {
-    /// `/dev/null`; the plan has the step [`StageStep::NullInput`] then.
+    /// `/dev/null`, opened by the [`StageStep::NullInput`] step.
     Null,
-    /// A pipe that is closed when the first attached client ends its input or goes away.
+    /// A pipe that is closed when the first attached client sends EOF or disconnects.
     Once,
-    /// A pipe that stays open until a client ends its input.
+    /// A pipe that stays open until a client sends EOF.
     Open,
 }
 
-/// One change of the host.
+/// A setup step that the daemon performs on the host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HostStep {
-    /// Writes a file of the container (hosts, hostname, resolv.conf). Its inode is kept when it is there: it may be
-    /// mounted somewhere.
+    /// Writes the container's `hosts`, `hostname` or `resolv.conf`. An existing file keeps its inode, since
+    /// it may be bind-mounted.
     WriteFile {
-        /// Absolute; its directory is there.
+        /// An absolute path whose parent directory exists.
         path: PathBuf,
         /// Permission bits.
         mode: u32,
         /// The whole content.
         content: String,
-        /// Its user and group; root without.
+        /// The owner's UID and GID; root if `None`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         owner: Option<(u32, u32)>,
     },
-    /// Gives a file, or a directory with all that is in it, a label of SELinux. No link is followed; other file systems
-    /// below it keep theirs, and one that knows no labels is left alone.
+    /// Sets an SELinux label recursively. Does not follow symlinks or cross mounts, and skips filesystems
+    /// without label support.
     Relabel {
-        /// Absolute; links on the way to it are followed.
+        /// An absolute path. Symlinks within this path are resolved.
         path: PathBuf,
         /// The label.
         label: String,
     },
-    /// Makes one cgroup directory.
+    /// Creates a cgroup directory.
     MakeCgroup {
-        /// Below the mount point of a hierarchy; its parent is there or was made by an earlier step.
+        /// A path within a cgroup hierarchy. Its parent exists or is created by an earlier step.
         path: PathBuf,
-        /// The engine's own parent directory: it may be there, and stays until the engine is torn down. Otherwise the
-        /// directory is the container's: whatever still runs in it is killed, and it is removed with the container.
+        /// True for a parent cgroup, which may already exist and stays until the engine is torn down. False
+        /// for the container's cgroup, which is removed with the container after any remaining processes are
+        /// killed.
         shared: bool,
     },
-    /// cgroup v1: copies `cpuset.cpus` and `cpuset.mems` of the parent where they are empty. Nothing can join before.
+    /// cgroup v1: fills empty `cpuset.cpus` and `cpuset.mems` from the parent. No process can join until they are set.
     InheritCpuset {
         /// The directory in the cpuset hierarchy.
         path: PathBuf,
@@ -108,99 +109,99 @@ pub enum HostStep {
         /// The value.
         value: String,
     },
-    /// Denies every device but these.
+    /// Denies access to all devices except those in `rules`.
     DeviceRules {
-        /// v1: in the devices hierarchy. v2: the container's directory.
+        /// The container's cgroup directory; on v1, in the devices hierarchy.
         path: PathBuf,
-        /// How the kernel is told.
+        /// The enforcement mechanism.
         by: DeviceControl,
-        /// What is allowed.
+        /// The allow rules.
         rules: Vec<DeviceRule>,
     },
-    /// Binds a port of the host and keeps it bound, so that nobody else takes it.
+    /// Binds a host port and holds the socket, so that no other process can take it.
     ReservePort {
         /// TCP or UDP.
         protocol: Protocol,
-        /// The address of the host, `0.0.0.0` or `::` for all of the family.
+        /// The host address; `0.0.0.0` or `::` for all addresses of that family.
         address: IpAddr,
-        /// Not 0: the port has been chosen.
+        /// The assigned port; never 0.
         port: u16,
     },
-    /// Makes a user namespace with these users and groups, and the network namespace that the next step furnishes.
+    /// Creates a user namespace with this ID mapping, and the network namespace that the next step configures.
     Users {
-        /// Users and groups of the host.
+        /// The host UID and GID ranges.
         map: IdMap,
     },
-    /// Makes a network namespace whose `eth0` is a port of the bridge.
+    /// Creates a network namespace whose `eth0` is attached to the bridge.
     Network {
-        /// Addresses and names.
+        /// The endpoint's addresses and interface names.
         endpoint: Endpoint,
     },
-    /// Makes a network namespace with nothing but `lo`.
+    /// Creates a network namespace with only `lo`.
     LonelyNetwork,
-    /// Gives the network namespace that was made one more interface, a port of another bridge.
+    /// Adds an interface on another bridge to the new network namespace.
     Join {
-        /// Addresses and names.
+        /// The endpoint's addresses and interface names.
         endpoint: Endpoint,
     },
-    /// Opens the sockets of the resolver in the network namespace that was made, and leads `127.0.0.11:53` to them.
+    /// Opens the embedded DNS server's sockets in the new network namespace and redirects `127.0.0.11:53` to them.
     Names,
-    /// Opens a socket for each port in the network namespace that was made, and leads the port there to it. There is nothing
-    /// to undo, and it is not written down.
+    /// Opens a socket in the new network namespace for each linked service port and redirects the port to it.
+    /// This step needs no undo and is not serialized.
     Services {
-        /// The ports.
+        /// The linked service ports.
         ports: Vec<ServicePort>,
     },
-    /// Leads a reserved port of the host to the container.
+    /// Forwards a reserved host port to the container.
     Publish {
         /// TCP or UDP.
         protocol: Protocol,
-        /// The address of the host, `0.0.0.0` or `::` for all of the family.
+        /// The host address; `0.0.0.0` or `::` for all addresses of that family.
         host_address: IpAddr,
-        /// The port of the host.
+        /// The host port.
         host_port: u16,
         /// The container's address, of the same family.
         address: IpAddr,
         /// The container's port.
         port: u16,
-        /// So many further ports are led in the same way, each to the next port of the container.
+        /// Number of additional consecutive ports to forward.
         #[serde(default, skip_serializing_if = "is_zero")]
         more: u16,
     },
 }
 
-#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde calls it so")]
+#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde requires this signature")]
 pub(crate) fn is_zero(number: &u16) -> bool {
     *number == 0
 }
 
-/// How device rules reach the kernel.
+/// How device cgroup rules are enforced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DeviceControl {
     /// cgroup v1: `devices.deny` and `devices.allow`.
     V1Files,
-    /// cgroup v2: a program that is attached to the directory.
+    /// cgroup v2: a BPF program attached to the cgroup.
     V2Program,
 }
 
-/// One allowed kind of access.
+/// A device cgroup allow rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceRule {
     /// Character or block devices.
     pub kind: DeviceKind,
-    /// The major number, all without.
+    /// The major number; `None` matches any.
     pub major: Option<u32>,
-    /// The minor number, all without.
+    /// The minor number; `None` matches any.
     pub minor: Option<u32>,
-    /// May be read.
+    /// Allows reading the device.
     pub read: bool,
-    /// May be written.
+    /// Allows writing the device.
     pub write: bool,
-    /// A node may be made.
+    /// Allows `mknod`.
     pub mknod: bool,
 }
 
-/// What kind of device.
+/// The type of a device node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DeviceKind {
     /// A character device.
@@ -209,7 +210,7 @@ pub enum DeviceKind {
     Block,
 }
 
-/// What a published port speaks.
+/// The transport protocol of a published port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Protocol {
@@ -219,220 +220,220 @@ pub enum Protocol {
     Udp,
 }
 
-/// One act of the container's first process, between its birth and its command.
+/// A setup step that the container's child process runs between `clone` and `exec`.
 ///
-/// Paths of the container are absolute and clean, and resolved inside of its root: no symlink of an image leads out.
-/// Until [`StageStep::PivotRoot`] the process still sees the host.
+/// Container paths are absolute, normalized and resolved inside the rootfs, so image symlinks cannot escape.
+/// The host filesystem is visible until [`StageStep::PivotRoot`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StageStep {
-    /// Enters the namespaces of a container that runs, its process namespace at [`StageStep::BeBorn`]. A plan with this
-    /// step makes and mounts nothing.
+    /// Enters a running container's namespaces. The PID namespace takes effect at the fork
+    /// ([`StageStep::BeBorn`]). Such a plan creates and mounts nothing.
     EnterContainer {
-        /// Which.
+        /// The container ID.
         id: String,
-        /// It has a user namespace of its own, with this user and group of the host as its root.
+        /// The host UID and GID of the container's root, if it has a user namespace.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         root: Option<(u32, u32)>,
     },
-    /// Enters a user namespace as its root; the process's own namespaces belong to that one. What goes on is another
-    /// process, unless its processes are shared. What a plan has before this step is done with the host's rights.
+    /// Enters a user namespace as root; it will own the process's new namespaces. Execution continues in a
+    /// new process, unless the PID namespace is shared. Earlier steps run with host privileges.
     EnterUsers {
-        /// The container whose user namespace it is; without, that of the host steps.
+        /// The container whose user namespace to join; `None` for the one created by the host steps.
         with: Option<String>,
-        /// The user and the group of the host that are root in it.
+        /// The host UID and GID that map to root in the namespace.
         root: (u32, u32),
     },
-    /// Shares a namespace of the host or of a running container: the process has none of its own of this kind.
+    /// Uses the host's or a running container's namespace instead of creating one.
     Share {
-        /// Which kind.
+        /// The namespace type.
         namespace: Namespace,
-        /// The container; the host's without.
+        /// The container ID; `None` for the host.
         with: Option<String>,
     },
-    /// Mounts `/proc` of the container whose processes are shared: a new one would show those that the process is among
-    /// before [`StageStep::BeBorn`].
+    /// Mounts the `/proc` of the container whose PID namespace is joined. A fresh procfs mounted before the
+    /// fork ([`StageStep::BeBorn`]) would show the old namespace.
     SharedProcesses,
     /// Mounts `/dev/shm` of the container whose IPC namespace is shared.
     SharedMemory,
-    /// Enters the network namespace that the host steps made. A container with the host's network has no such step.
+    /// Enters the network namespace created by the host steps. Omitted for host networking.
     EnterNetwork,
-    /// cgroup v1: joins by writing `0` to `tasks`, the only quick way.
+    /// cgroup v1: joins a cgroup by writing `0` to `tasks`, which is the only fast method.
     JoinCgroup {
-        /// The file `tasks` of the container's directory in one hierarchy.
+        /// The `tasks` file of the container's cgroup in one hierarchy.
         tasks: PathBuf,
     },
-    /// Takes a cgroup namespace; after joining, so that its root is the container's own directory.
+    /// Creates a cgroup namespace. Runs after joining, so that the container's cgroup becomes its root.
     UnshareCgroup,
-    /// Stops mounts from travelling between the host and the container.
+    /// Disables mount propagation between the host and the container.
     PrivateMounts,
-    /// Puts the root file system, a detached mount until now, into the mount namespace.
+    /// Attaches the detached rootfs mount to the mount namespace.
     AttachRoot,
     /// Mounts a new file system.
     Mount(NewMount),
-    /// Makes a directory and its parents.
+    /// Creates a directory and its parents.
     MakeDirectory {
-        /// Which.
+        /// The directory to create.
         path: PathBuf,
-        /// Permission bits of those that are made.
+        /// The mode of newly created directories.
         mode: u32,
     },
-    /// Makes a device node; its directory is there.
+    /// Creates a device node in an existing directory.
     MakeNode(Node),
-    /// Makes a symlink; its directory is there.
+    /// Creates a symlink in an existing directory.
     Symlink {
-        /// The text of the link.
+        /// The symlink's target.
         text: String,
-        /// Where.
+        /// The symlink's path.
         path: PathBuf,
     },
-    /// Mounts a file or directory of the host. The source is opened before the container is born.
+    /// Bind-mounts a host file or directory. The source is opened before the container process is created.
     Bind(HostMount),
-    /// Makes the root file system the root, and lets go of the host's.
+    /// Calls `pivot_root` and detaches the host's root.
     PivotRoot,
-    /// Makes the root file system, and only this mount, read-only.
+    /// Remounts the rootfs read-only, leaving its submounts unchanged.
     ReadonlyRoot,
     /// Opens the container's `/dev/null` as standard input.
     NullInput,
-    /// Makes a terminal: the standard streams and the controlling terminal of the process. The keeper gets its other end.
+    /// Allocates a PTY as the process's stdio and controlling terminal. The keeper receives the master side.
     Terminal {
-        /// How large it is at first.
+        /// The initial terminal size.
         size: TerminalSize,
-        /// It is `/dev/console` too.
+        /// Whether the PTY also appears as `/dev/console`.
         console: bool,
     },
     /// Sets the host name of the UTS namespace.
     Hostname {
-        /// At most 64 bytes.
+        /// The hostname; at most 64 bytes.
         name: String,
     },
     /// Sets the NIS domain name of the UTS namespace.
     Domainname {
-        /// At most 64 bytes.
+        /// The domain name; at most 64 bytes.
         name: String,
     },
-    /// Writes a kernel setting.
+    /// Sets a sysctl.
     Sysctl {
         /// The path below `/proc/sys`, with slashes: `net/ipv4/ip_forward`.
         name: String,
         /// The value.
         value: String,
     },
-    /// Makes a part of `/proc` or `/sys` read-only; one that is missing is skipped.
+    /// Makes a path under `/proc` or `/sys` read-only. Missing paths are skipped.
     ReadonlyPath {
-        /// Which.
+        /// The path to make read-only.
         path: PathBuf,
     },
-    /// Hides a file under `/dev/null`, a directory under an empty one; what is missing is skipped.
+    /// Masks a file with `/dev/null`, or a directory with an empty one. Missing paths are skipped.
     MaskPath {
-        /// Which.
+        /// The path to mask.
         path: PathBuf,
         /// SELinux: the label of the empty directory.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         label: Option<String>,
     },
-    /// Takes a session keyring of its own.
+    /// Creates a new session keyring.
     SessionKeyring {
-        /// Its name.
+        /// The keyring name.
         name: String,
     },
     /// Sets a resource limit.
     Rlimit(Rlimit),
-    /// Sets how willingly the kernel kills it for memory. Without this step it is 0.
+    /// Sets `oom_score_adj`, which is 0 without this step.
     OomScoreAdj {
         /// From -1000 to 1000.
         value: i32,
     },
-    /// Sets the mask of new files.
+    /// Sets the umask.
     Umask {
-        /// Permission bits to leave out.
+        /// The permission bits to clear.
         mode: u32,
     },
-    /// SELinux: labels the command's process, and the keyring that it takes.
+    /// Sets the SELinux label of the command's process and of its keyring.
     ProcessLabel {
         /// The label.
         label: String,
     },
-    /// SELinux: labels a directory of the container, for a file system that takes no label when it is mounted.
+    /// Sets the SELinux label of a directory whose filesystem does not support the `context=` mount option.
     FileLabel {
-        /// Which.
+        /// The directory to label.
         path: PathBuf,
         /// The label.
         label: String,
     },
-    /// AppArmor: the command runs under a profile, which is loaded.
+    /// Runs the command under an AppArmor profile, which must be loaded.
     AppArmorProfile {
-        /// Its name.
+        /// The profile name.
         profile: String,
     },
-    /// Goes to the working directory; it is made, owned by root, when it is missing.
+    /// Changes to the working directory, creating it as root if it is missing.
     WorkingDirectory {
-        /// Which.
+        /// The working directory.
         path: PathBuf,
-        /// A missing one is not made, but a failure.
+        /// Fails instead of creating a missing directory.
         #[serde(default)]
         existing: bool,
     },
-    /// Gives the standard streams to the container's user.
+    /// Changes the owner of stdin, stdout and stderr to the container's user.
     OwnStreams {
-        /// The user.
+        /// The new owner's UID.
         uid: u32,
     },
-    /// No program gives more rights than its caller has.
+    /// Sets `no_new_privs`, so that `execve` cannot grant privileges.
     NoNewPrivileges,
-    /// Loads a system call filter. Without [`StageStep::NoNewPrivileges`] it stands before the rights are given up.
+    /// Loads a seccomp filter. Without [`StageStep::NoNewPrivileges`] it must run before privileges are dropped.
     Seccomp {
         /// Classic BPF: `code | jt << 16 | jf << 24 | k << 32` for each instruction.
         program: Vec<u64>,
     },
     /// Drops capabilities from the bounding set.
     DropBounding {
-        /// What stays, a bit for each capability.
+        /// Bitmask of the capabilities to keep.
         keep: u64,
     },
-    /// Becomes the container's user; capabilities are kept until [`StageStep::Capabilities`].
+    /// Switches to the container's user, keeping capabilities until [`StageStep::Capabilities`].
     Credentials(Credentials),
     /// Sets the capabilities; the inheritable and ambient sets become empty.
     Capabilities {
-        /// A bit for each capability.
+        /// Bitmask of the permitted set.
         permitted: u64,
-        /// A bit for each capability.
+        /// Bitmask of the effective set.
         effective: u64,
     },
-    /// Goes on as another process, in the process namespace that was entered: such namespaces hold only for children.
-    /// Before this nobody in the container sees the process.
+    /// Forks into the joined PID namespace, since `setns` only affects children. Until then the process is
+    /// invisible in the container.
     BeBorn,
-    /// Becomes the command: the first candidate that is there. The last step.
+    /// Executes the first candidate path that exists. This is the last step.
     Exec(Command),
 }
 
 /// A kind of namespace that can be shared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Namespace {
-    /// Process numbers.
+    /// The PID namespace.
     Processes,
-    /// Shared memory and message queues.
+    /// The IPC namespace.
     Ipc,
-    /// Host and domain name.
+    /// The UTS namespace.
     Names,
-    /// The network. The host's is had without this.
+    /// The network namespace. Host networking needs no `Share` step.
     Network,
 }
 
-/// Which later mounts travel between the host and a container, below one mount.
+/// Mount propagation between the host and a container.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Propagation {
-    /// None.
+    /// No propagation.
     #[default]
     Private,
-    /// Those of the host reach the container.
+    /// Mounts propagate from the host to the container.
     Slave,
-    /// All.
+    /// Mounts propagate in both directions.
     Shared,
 }
 
 impl Propagation {
-    /// As mounts are by default.
+    /// Whether propagation is private, which is the default.
     #[must_use]
     #[allow(
         clippy::trivially_copy_pass_by_ref,
@@ -443,25 +444,25 @@ impl Propagation {
     }
 }
 
-/// How large a terminal is, in characters; 0 for not known.
+/// Terminal size in characters; 0 means unknown.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TerminalSize {
-    /// Lines.
+    /// Number of rows.
     pub rows: u16,
-    /// Characters in a line.
+    /// Number of columns.
     pub columns: u16,
 }
 
-/// A new file system.
+/// A mount of a new filesystem instance.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewMount {
     /// The type: `proc`, `tmpfs`, `sysfs`, `cgroup2`…
     pub kind: String,
-    /// Shown as the source in lists of mounts.
+    /// The source name shown in the mount table.
     pub source: String,
-    /// Where; made when it is missing.
+    /// The mount point; created if missing.
     pub target: PathBuf,
-    /// Refuses a target that is reached through a symlink or is none: for what the system is made of.
+    /// Rejects a target that is invalid or reached through a symlink. Used for system mounts.
     pub strict: bool,
     /// Flags of the mount.
     pub flags: MountFlags,
@@ -472,7 +473,7 @@ pub struct NewMount {
 /// A device node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
-    /// Where.
+    /// The node's path in the container.
     pub path: PathBuf,
     /// Permission bits.
     pub mode: u32,
@@ -483,26 +484,26 @@ pub struct Node {
     /// A block device, not a character device.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub block: bool,
-    /// Its user and group; root without.
+    /// The owner's UID and GID; root if `None`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<(u32, u32)>,
 }
 
-/// A part of the host that the container sees.
+/// A bind mount from the host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostMount {
-    /// On the host.
+    /// The path on the host.
     pub source: PathBuf,
-    /// In the container; made, of the same kind, when it is missing.
+    /// The path in the container. If missing, it is created as a file or directory to match the source.
     pub target: PathBuf,
-    /// With everything that is mounted below the source.
+    /// Includes the source's submounts.
     pub recursive: bool,
-    /// Flags of the mount, on top of the source's own; on all of it when recursive.
+    /// Mount flags added to those of the source. A recursive mount applies them to submounts too.
     pub flags: MountFlags,
-    /// Which later mounts travel.
+    /// The mount propagation mode.
     #[serde(default, skip_serializing_if = "Propagation::is_private")]
     pub propagation: Propagation,
-    /// The flags are for the uppermost mount alone.
+    /// Applies the flags only to the top mount, not to submounts.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub top_only: bool,
 }
@@ -512,16 +513,16 @@ pub struct HostMount {
 pub struct Rlimit {
     /// The kernel's number (`RLIMIT_*`).
     pub resource: u32,
-    /// [`u64::MAX_VERSION_FLAG`] for none.
+    /// The soft limit; [`u64::MAX_VERSION_FLAG`] for unlimited.
     pub soft: u64,
-    /// [`u64::MAX_VERSION_FLAG`] for none.
+    /// The hard limit; [`u64::MAX_VERSION_FLAG`] for unlimited.
     pub hard: u64,
 }
 
-/// Who the container runs as.
+/// The user and groups that a container process runs as.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Credentials {
-    /// The user.
+    /// The user ID.
     pub uid: u32,
     /// The primary group.
     pub gid: u32,
@@ -529,14 +530,14 @@ pub struct Credentials {
     pub groups: Vec<u32>,
 }
 
-/// What the container runs.
+/// The command that a container executes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Command {
-    /// Absolute paths, or paths relative to the working directory, in the order of the search.
+    /// Executable paths to try in order; absolute, or relative to the working directory.
     pub candidates: Vec<String>,
     /// The arguments, the command's name first.
     pub argv: Vec<String>,
-    /// `NAME=value`.
+    /// The environment, as `NAME=value`.
     pub env: Vec<String>,
 }
 
@@ -544,7 +545,7 @@ pub struct Command {
 #[allow(clippy::struct_excessive_bools, reason = "each is one flag of the kernel")]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MountFlags {
-    /// Nothing can be changed.
+    /// The mount is read-only.
     pub read_only: bool,
     /// Set-user-id bits and file capabilities have no effect.
     pub nosuid: bool,
@@ -552,7 +553,7 @@ pub struct MountFlags {
     pub nodev: bool,
     /// Programs cannot be executed.
     pub noexec: bool,
-    /// Access times are always kept; otherwise as the kernel does by default.
+    /// Always updates access times, instead of using the kernel's default.
     pub strictatime: bool,
 }
 
@@ -566,7 +567,7 @@ pub struct MountOption {
 }
 
 impl MountOption {
-    /// `key=value`
+    /// Creates a `key=value` option.
     pub fn new(key: impl Into<String>, value: impl Into<String>) -> Self {
         Self {
             key: key.into(),
@@ -574,7 +575,7 @@ impl MountOption {
         }
     }
 
-    /// `key`
+    /// Creates an option without a value.
     pub fn flag(key: impl Into<String>) -> Self {
         Self {
             key: key.into(),
@@ -584,7 +585,7 @@ impl MountOption {
 }
 
 impl Command {
-    /// What the user called it.
+    /// The command name as given (`argv[0]`).
     #[must_use]
     pub fn name(&self) -> &str {
         self.argv.first().map_or("", |name| name.as_str())

@@ -1,4 +1,4 @@
-//! Who a container runs as: its user and groups by the container's own files, which are taken as hostile texts.
+//! Resolves a container's user and groups from its `/etc/passwd` and `/etc/group`, which are untrusted input.
 
 use crate::error::PlanError;
 use crate::step::Credentials;
@@ -6,22 +6,22 @@ use crate::step::Credentials;
 /// Longer lines of passwd and group are skipped: real ones are far shorter, except for groups with many members.
 const MAX_LINE: usize = 64 * 1024;
 
-/// More lines are not looked at: a file of a million users is an attack on the daemon, not a user base.
+/// Maximum lines read, so that a huge `passwd` or `group` file cannot be used to attack the daemon.
 const MAX_LINES: usize = 100_000;
 
-/// Supplementary groups; the kernel takes no more.
+/// The kernel's limit on supplementary groups.
 const MAX_GROUPS: usize = 65_536;
 
-/// A user, looked up.
+/// A resolved user.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Account {
-    /// User and groups, the primary group first among the supplementary ones.
+    /// The UID and GIDs. The supplementary groups start with the primary group.
     pub(crate) credentials: Credentials,
     /// The home directory.
     pub(crate) home: String,
 }
 
-/// The texts of a container.
+/// The contents of a container's account files.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Accounts<'a> {
     /// `/etc/passwd`
@@ -30,7 +30,7 @@ pub(crate) struct Accounts<'a> {
     pub(crate) group: &'a str,
 }
 
-/// A line of passwd; numbers that do not fit stay texts until somebody needs them.
+/// A `passwd` entry. IDs are kept as strings and validated only when used.
 struct User<'a> {
     name: &'a str,
     uid: &'a str,
@@ -38,7 +38,7 @@ struct User<'a> {
     home: &'a str,
 }
 
-/// A line of group.
+/// An `/etc/group` entry.
 struct Group<'a> {
     name: &'a str,
     gid: &'a str,
@@ -46,7 +46,7 @@ struct Group<'a> {
 }
 
 impl Accounts<'_> {
-    /// Looks up `user`, `user:group`, numbers, or nothing for root, and the further groups.
+    /// Resolves `user` or `user:group` (names or IDs; empty means root), plus the supplementary groups.
     pub(crate) fn find(self, text: &str, extra_groups: &[String]) -> Result<Account, PlanError> {
         let (user, group) = match text.split_once(':') {
             Some((user, group)) => (user, Some(group).filter(|group| !group.is_empty())),
@@ -110,7 +110,8 @@ impl<'a> Accounts<'a> {
         numeric_id(group.gid)
     }
 
-    /// The groups that list the user. One whose number does not fit is left out: it cannot give any right.
+    /// The groups that list the user as a member. Groups with an invalid GID are skipped, since they cannot
+    /// grant any access.
     fn memberships(self, user: &str) -> impl Iterator<Item = u32> {
         self.groups()
             .filter(move |group| group.members.split(',').any(|member| member.trim() == user))
@@ -153,13 +154,14 @@ fn name(text: &str) -> Option<&str> {
     (!text.is_empty()).then_some(text)
 }
 
-/// Whether it is meant as a number, however large: such a text is never looked up as a name.
+/// Whether the text is numeric, even if out of range. Numeric text is never looked up as a name.
 fn is_number(text: &str) -> bool {
     let digits = text.strip_prefix(['-', '+']).unwrap_or(text);
     !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// The highest number is the kernel's "leave it as it is", which would be root.
+/// Parses a UID or GID. `u32::MAX` is rejected: the kernel treats it as "unchanged", which would leave the
+/// process as root.
 fn numeric_id(text: &str) -> Result<u32, PlanError> {
     let digits = text.bytes().all(|byte| byte.is_ascii_digit());
     text.parse()

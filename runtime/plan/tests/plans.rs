@@ -1,7 +1,8 @@
-//! One file in `plans/` for each option of a request: the request, and what the plan says. `plain.txt` and
-//! `plain-v2.txt` show whole plans, as do those with an `exec` line; the others show how theirs differs from the one of the same cgroup version.
+//! Golden tests. Each file in `plans/` holds a request for one option, and the resulting plan. `plain.txt`,
+//! `plain-v2.txt` and exec cases show whole plans; the others show a diff against the plain plan of the same
+//! cgroup version.
 //!
-//! A file that does not match is written anew below the target directory, for comparison.
+//! On a mismatch, the actual output is written to the target directory for comparison.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -90,21 +91,22 @@ fn selinux(contexts: &str) -> Selinux {
     }
 }
 
-/// A request as its file spells it.
+/// A test case parsed from a golden file.
 struct Case {
     request: CreateRequest,
     image: ImageConfig,
     v2: bool,
-    /// The host's security modules: `apparmor=PROFILE,…`, `selinux` and `selinux=none` of a policy without containers.
+    /// The host's security modules: `apparmor=PROFILE,…`, `selinux`, or `selinux=none` for a policy without
+    /// container contexts.
     modules: String,
-    /// The engine gives containers users of their own.
+    /// Whether user namespace remapping is enabled.
     users: bool,
-    /// Another process in the container; the plan is its then.
+    /// If set, the case tests the plan of this exec request.
     exec: Option<ExecConfig>,
 }
 
 impl Case {
-    /// Lines `request {…}`, `image {…}`, `exec {…}`, `cgroup v2`, `users` and `host MODULE…`.
+    /// Parses the lines `request {…}`, `image {…}`, `exec {…}`, `cgroup v2`, `users` and `host MODULE…`.
     fn read(text: &str) -> Self {
         let line = |key: &str| text.lines().find_map(|line| line.strip_prefix(key));
         let json = |key: &str| line(key).unwrap_or("{}").to_owned();
@@ -118,7 +120,7 @@ impl Case {
         }
     }
 
-    /// The host of the case: with the security modules that its line `host` names, otherwise with none.
+    /// The host features for this case, with the security modules from its `host` line.
     fn features(&self) -> HostFeatures {
         let mut features = features(self.v2);
         features.users = self.users.then_some(IdMap {
@@ -195,7 +197,7 @@ impl Case {
     }
 }
 
-/// As if every device that is wished for were there: the major number is 10.
+/// Resolves every requested device to a fake node with major number 10.
 fn devices(spec: &Spec) -> Vec<ResolvedDevice> {
     let found = spec
         .devices
@@ -256,7 +258,7 @@ fn endpoint() -> Endpoint {
     }
 }
 
-/// A plan as text, the id and the longest paths shortened.
+/// Renders a plan as text, with the container ID shortened.
 fn lines(plan: &berth_plan::Plan) -> Vec<String> {
     let value = serde_json::to_value(plan).expect("a value");
     let mut lines = Vec::new();
@@ -294,7 +296,7 @@ fn render_fields(fields: &Value) -> String {
         Value::Null | Value::Bool(false) => None,
         Value::Array(list) if list.is_empty() => None,
         Value::Object(_) if key == "endpoint" => Some(render_fields(value)),
-        // Masks are read in hexadecimal, modes in octal.
+        // Print capability masks in hex and modes in octal.
         Value::Number(number) if ["keep", "permitted", "effective"].contains(&key.as_str()) => {
             Some(format!(" {key}={:#x}", number.as_u64().expect("a mask")))
         }
@@ -309,7 +311,8 @@ fn render_fields(fields: &Value) -> String {
     object.iter().filter_map(field).collect()
 }
 
-/// Flags and options as one word, rules as `c1:3rwm`, everything else as JSON without needless quotes.
+/// Renders a value compactly: flags and options as one token, device rules as `c1:3rwm`, and the rest as JSON
+/// without needless quotes.
 fn render_value(value: &Value) -> String {
     match value {
         Value::String(text) if !text.is_empty() && !text.contains([' ', '\n', '\t', '"']) => text.clone(),
@@ -360,7 +363,7 @@ fn rule(rule: &Value) -> String {
     format!("{}{}:{}{access}", &kind[..1], number("major"), number("minor"))
 }
 
-/// What has to be taken from and added to the first list to get the second.
+/// Computes a line diff from `before` to `after`.
 fn diff_lines(before: &[String], after: &[String]) -> Vec<String> {
     let (rows, columns) = (before.len(), after.len());
     let mut common = vec![vec![0_usize; columns + 1]; rows + 1];
@@ -395,7 +398,7 @@ fn render(name: &str, text: &str) -> String {
     let body = match case.plan() {
         Err(error) => vec![format!("refused: {error}")],
         Ok(lines) if name.starts_with("plain") || case.exec.is_some() => lines,
-        // What all containers of such an engine have is shown once.
+        // Diff against the plain user namespace plan, so that the common steps appear only once.
         Ok(lines) if name.starts_with("users-") => {
             let plain = Case {
                 users: true,
@@ -438,7 +441,7 @@ fn plans_match_golden_files() {
     assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }
 
-/// `refusals.txt`: a request in a line, why it is refused in the next.
+/// `refusals.txt` lists invalid requests, each followed by its expected error.
 #[test]
 fn invalid_requests_match_golden_errors() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/refusals.txt");
@@ -470,13 +473,13 @@ fn invalid_requests_match_golden_errors() {
         let actual_path = write_actual("refusals.txt", &rendered);
         panic!("now {}\n{rendered}", actual_path.display());
     }
-    assert!(!text.contains("    accepted"), "something is accepted");
+    assert!(!text.contains("    accepted"), "an invalid request was accepted");
 }
 
-/// Files in `plans/` that hold whole requests as clients send them: they name every option, mostly with its default.
+/// Files in `plans/` with full requests recorded from real clients. They list every option, mostly with default values.
 const RECORDED: [&str; 4] = ["cli-20.10.txt", "cli-28.txt", "docker-py.txt", "from-inspect.txt"];
 
-/// Options of a request's host part that stand in no inspect of a plain container, and so in no default document.
+/// `HostConfig` options that are omitted when unset, and so are missing from the serialized default.
 const OMITTED_BY_DEFAULT: [&str; 7] = [
     "Annotations",
     "Init",
@@ -487,7 +490,7 @@ const OMITTED_BY_DEFAULT: [&str; 7] = [
     "Sysctls",
 ];
 
-/// Nobody can add an option to requests without a case that shows what it does to a plan, or why it is refused.
+/// Every `HostConfig` option must have a case that shows its effect on the plan, or its rejection.
 #[test]
 fn every_option_has_a_case() {
     let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests");

@@ -1,24 +1,24 @@
-//! How a registry wants to know who asks, and the tokens that it then takes.
+//! Parses registry authentication challenges (`WWW-Authenticate`).
 
 use http::header::{HeaderMap, WWW_AUTHENTICATE};
 
-/// What a registry answers to those that it does not know.
+/// A registry's authentication challenge.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Challenge {
-    /// Name and password with each request.
+    /// HTTP Basic authentication on every request.
     Basic,
-    /// A token, which another server gives.
+    /// A bearer token issued by a token server.
     Bearer {
-        /// Where.
+        /// The token server's URL.
         realm: String,
-        /// What it is for, as the other server knows it.
+        /// The service name to send to the token server.
         service: Option<String>,
-        /// What is to be done.
+        /// The required access scope.
         scope: Option<String>,
     },
 }
 
-/// The best of what the headers offer: a token, else a password.
+/// Selects a challenge from the response headers, preferring Bearer over Basic.
 pub(crate) fn challenge(headers: &HeaderMap) -> Option<Challenge> {
     let texts = headers
         .get_all(WWW_AUTHENTICATE)
@@ -34,7 +34,7 @@ pub(crate) fn challenge(headers: &HeaderMap) -> Option<Challenge> {
     }
 }
 
-/// `Scheme key="value", key=value, Scheme …`
+/// Parses a header of the form `Scheme key="value", key=value, Scheme …`.
 fn parse_challenges(text: &str) -> Vec<Challenge> {
     let mut found: Vec<(String, Vec<(String, String)>)> = Vec::new();
     let mut rest = text.trim_start();
@@ -78,7 +78,7 @@ fn supported_challenge(scheme: &str, pairs: &[(String, String)]) -> Option<Chall
     }
 }
 
-/// A value, with or without quotes, and what follows it.
+/// Parses a quoted or unquoted parameter value, and returns it with the remaining text.
 fn parse_value(text: &str) -> (String, &str) {
     let Some(quoted) = text.strip_prefix('"') else {
         let end = text.find([',', ' ']).unwrap_or(text.len());

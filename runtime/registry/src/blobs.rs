@@ -1,4 +1,4 @@
-//! Blobs on their way here: a connection that breaks off is made again, and what was read stays.
+//! Blob downloads, which resume after a dropped connection.
 
 use std::time::Duration;
 
@@ -14,23 +14,23 @@ use crate::error::{RegistryError, RegistryErrorKind};
 use crate::repository::{RegistryEndpoint, Repository, digest_of};
 use crate::requests::{RegistryRequest, empty_body};
 
-/// How long a registry may send nothing.
+/// Idle timeout while reading a blob from a registry.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Pieces that may wait to be taken.
+/// Capacity of the channel of downloaded chunks.
 const CHUNK_QUEUE_CAPACITY: usize = 16;
 
-/// Tries in a row that bring nothing new.
+/// Maximum consecutive download attempts without progress.
 const MAX_STALLED_ATTEMPTS: u32 = 5;
 
-/// The wait after the first such try; it doubles each time.
+/// Base retry delay, doubled for each attempt without progress.
 const RETRY_BASE_DELAY: Duration = Duration::from_millis(500);
 
 impl Repository {
-    /// A short blob as a whole, such as the configuration of an image.
+    /// Downloads a small blob, such as an image config, into memory.
     ///
     /// # Errors
-    /// When it is not there, is longer than any that makes sense, or is another one.
+    /// If the blob is missing, too large or fails digest verification.
     pub async fn fetch_small_blob(&self, blob: &Descriptor) -> Result<Vec<u8>, RegistryError> {
         let host = &self.upstream().host.authority;
         if blob.size > MAX_DOCUMENT as u64 {
@@ -57,16 +57,16 @@ impl Repository {
         done?;
         let actual = digest_of(&bytes);
         if actual != blob.digest {
-            let reason = format!("blob {} came with the digest {actual}", blob.digest);
+            let reason = format!("blob {} has the unexpected digest {actual}", blob.digest);
             return Err(RegistryError::unexpected(host, reason));
         }
         Ok(bytes)
     }
 
-    /// Reads a blob from a place in it to its end; `to` gets the pieces in order, each once.
+    /// Downloads a blob from offset `from`, sending each chunk to `to` exactly once and in order.
     ///
     /// # Errors
-    /// When it is not there, breaks off again and again, or nobody takes it any more. What was taken before is right.
+    /// If the blob is missing, retries are exhausted or the receiver is dropped. Chunks already sent remain valid.
     pub async fn download(
         &self,
         blob: &Descriptor,
@@ -89,12 +89,12 @@ impl Repository {
                 }
             }
             tries = if offset > before { 0 } else { tries + 1 };
-            let failed = failed.expect("the registry itself is always there");
+            let failed = failed.expect("the endpoint list always includes the registry");
             let is_final = failed.kind() != RegistryErrorKind::Temporary;
             if is_final || tries == MAX_STALLED_ATTEMPTS {
                 return Err(failed);
             }
-            tracing::debug!(blob = blob.digest, offset, error = %failed, "a download goes on after a break");
+            tracing::debug!(blob = blob.digest, offset, error = %failed, "resuming an interrupted download");
             sleep(RETRY_BASE_DELAY * 2_u32.saturating_pow(tries)).await;
         }
     }
@@ -115,7 +115,7 @@ impl Repository {
             request = request.header(RANGE, &format!("bytes={offset}-"));
         }
         let response = self.request(endpoint, &request, empty_body()).await?;
-        // Who knows no ranges sends all of it again.
+        // A server without `Range` support resends the whole blob, so skip the bytes already received.
         let mut skip = if response.status() == StatusCode::PARTIAL_CONTENT {
             0
         } else {
@@ -131,7 +131,7 @@ impl Repository {
         {
             return Err(RegistryError::unexpected(
                 host,
-                "it sends another part of a blob than was asked for",
+                "it sent the wrong byte range of a blob",
             ));
         }
         let mut body = response.into_body();
@@ -156,7 +156,7 @@ impl Repository {
             }
         }
         if *offset < blob.size {
-            return Err(RegistryError::unreachable(host, "it broke off"));
+            return Err(RegistryError::unreachable(host, "the response was truncated"));
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Connections to registries: straight or by a proxy, with or without TLS.
+//! Registry connections: direct or through a proxy, with or without TLS.
 
 use std::future::Future;
 use std::io;
@@ -23,12 +23,12 @@ use tower_service::Service;
 use crate::hosts::host_of;
 use crate::trust::TlsConfigCache;
 
-/// Longest wait for a connection, with its handshake.
+/// Timeout for connecting, including the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Makes connections.
+/// The HTTP connector for registries.
 #[derive(Debug, Clone)]
 pub(crate) struct Connector {
     trust: Arc<TlsConfigCache>,
@@ -38,10 +38,10 @@ pub(crate) struct Connector {
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
-/// A connection.
+/// A connection to a registry or proxy.
 pub(crate) struct RegistryConnection {
     stream: TokioIo<Box<dyn Stream>>,
-    /// The other end is a proxy that wants whole URLs.
+    /// Whether the peer is an HTTP proxy, which needs absolute request URLs.
     is_proxied: bool,
 }
 
@@ -156,7 +156,7 @@ impl Connector {
     }
 }
 
-/// The proxy on the way to a host; there is none to this host itself.
+/// Returns the proxy for a URI. Loopback addresses are never proxied.
 pub(crate) fn proxy_for(
     proxies: &Matcher,
     uri: &Uri,
@@ -169,7 +169,7 @@ pub(crate) fn proxy_for(
     if is_loopback { None } else { proxies.intercept(uri) }
 }
 
-/// The kernel's answer in small letters and without its number.
+/// Formats an OS error in lower case, without the errno suffix.
 fn os_error_message(error: &io::Error) -> String {
     let text = error.to_string();
     let text = text.split(" (os error").next().unwrap_or(&text).to_lowercase();
@@ -192,12 +192,12 @@ impl Service<Uri> for Connector {
         let connecting = self.clone().connect(uri);
         Box::pin(async move {
             let connected = timeout(CONNECT_TIMEOUT, connecting).await;
-            connected.unwrap_or_else(|_| Err("no connection in time".into()))
+            connected.unwrap_or_else(|_| Err("connection timed out".into()))
         })
     }
 }
 
-/// The way to a proxy.
+/// A connector that ignores proxy settings, used to reach the proxy itself.
 #[derive(Debug, Clone)]
 struct DirectConnector(Connector);
 

@@ -1,4 +1,4 @@
-//! Who asks: what clients send along with a request, and what is kept of a login.
+//! Registry credentials, as sent by clients and as stored after a login.
 
 use std::collections::BTreeMap;
 
@@ -9,43 +9,43 @@ use berth_wire::docker::nullable;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// Clients send either alphabet, with or without padding.
+/// Clients send standard or URL-safe base64, with or without padding.
 const LENIENT: GeneralPurposeConfig =
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent);
 const BASE64_URL: GeneralPurpose = GeneralPurpose::new(&alphabet::URL_SAFE, LENIENT);
 const BASE64_STANDARD: GeneralPurpose = GeneralPurpose::new(&alphabet::STANDARD, LENIENT);
 
-/// A user of a registry.
+/// Credentials for a registry.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Credentials {
-    /// The name.
+    /// The user name.
     #[serde(deserialize_with = "nullable")]
     pub username: String,
-    /// The password, or a token that stands for it.
+    /// The password or access token.
     #[serde(deserialize_with = "nullable")]
     pub password: String,
-    /// Name and password in one, with a colon between them, in base64.
+    /// `username:password` in base64.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "String::is_empty")]
     pub auth: String,
-    /// The registry that they are for.
+    /// The registry's address.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "String::is_empty")]
     pub serveraddress: String,
-    /// What a registry gave at a login, to be used instead of the password.
+    /// A token issued by the registry at login, used instead of the password.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "String::is_empty")]
     pub identitytoken: String,
-    /// What opens the registry as it is.
+    /// A bearer token that is sent to the registry directly.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "String::is_empty")]
     pub registrytoken: String,
 }
 
-/// Credentials that cannot be read.
+/// Malformed registry credentials.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the credentials for the registry cannot be read")]
 pub struct CredentialsError;
 
 impl std::fmt::Debug for Credentials {
-    /// Secrets do not belong into logs.
+    /// Omits secrets, to keep them out of logs.
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter
             .debug_struct("Credentials")
@@ -55,8 +55,8 @@ impl std::fmt::Debug for Credentials {
 }
 
 impl Credentials {
-    /// Reads the header `X-Registry-Auth`. What is no document in base64 says that nobody has logged in: programs have to send
-    /// something, and many send `123` or `{}`.
+    /// Parses the `X-Registry-Auth` header. An invalid or empty value means anonymous access: clients must
+    /// send the header, and many send `123` or `{}`.
     #[must_use]
     pub fn from_header(text: &str) -> Option<Self> {
         let bytes = BASE64_URL
@@ -66,7 +66,7 @@ impl Credentials {
         Self::from_json(&bytes)
     }
 
-    /// Reads the document itself, which old clients send in the body of a request.
+    /// Parses plain JSON credentials, which old clients send in the request body.
     #[must_use]
     pub fn from_json(bytes: &[u8]) -> Option<Self> {
         let credentials: Self = serde_json::from_slice(bytes).ok()?;
@@ -74,17 +74,17 @@ impl Credentials {
         Some(credentials).filter(|credentials| !credentials.is_empty())
     }
 
-    /// Writes the header.
+    /// Encodes the credentials as an `X-Registry-Auth` header value.
     #[must_use]
     pub fn to_header(&self) -> String {
         let bytes = serde_json::to_vec(self).unwrap_or_default();
         base64::engine::general_purpose::URL_SAFE.encode(bytes)
     }
 
-    /// With name and password apart, wherever they stood.
+    /// Decodes the combined `auth` field into `username` and `password`, unless a user name is already set.
     ///
     /// # Errors
-    /// When what should hold both does not.
+    /// If `auth` is not `username:password` in base64.
     pub fn normalized(mut self) -> Result<Self, CredentialsError> {
         if self.username.is_empty() && !self.auth.is_empty() {
             let bytes = BASE64_STANDARD
@@ -92,14 +92,14 @@ impl Credentials {
                 .map_err(|_| CredentialsError)?;
             let text = String::from_utf8(bytes).map_err(|_| CredentialsError)?;
             let (name, password) = text.split_once(':').ok_or(CredentialsError)?;
-            // Some clients end it with a zero byte.
+            // Some clients append a NUL byte to the password.
             (self.username, self.password) = (name.to_owned(), password.trim_end_matches('\0').to_owned());
         }
         self.auth.clear();
         Ok(self)
     }
 
-    /// Whether they say nothing.
+    /// Whether there is neither a user name nor a token.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         [&self.username, &self.identitytoken, &self.registrytoken]
@@ -107,24 +107,24 @@ impl Credentials {
             .all(String::is_empty)
     }
 
-    /// Name and password in one, as they are kept in files and sent in headers.
+    /// `username:password` in base64, as used in config files and Basic authentication.
     #[must_use]
     pub fn to_basic_auth(&self) -> String {
         base64::engine::general_purpose::STANDARD.encode(format!("{}:{}", self.username, self.password))
     }
 }
 
-/// Writes a header that is a document in base64: something for each name.
+/// Encodes a map as a base64 JSON header value.
 #[must_use]
 pub fn encode_map_header<T: Serialize>(map: &BTreeMap<String, T>) -> String {
     let bytes = serde_json::to_vec(map).unwrap_or_default();
     base64::engine::general_purpose::URL_SAFE.encode(bytes)
 }
 
-/// Reads a header that is a document in base64: something for each name. Nothing is as good as an empty one.
+/// Decodes a base64 JSON map from a header value. An empty value gives an empty map.
 ///
 /// # Errors
-/// When it is no such document.
+/// If the value is not a base64-encoded JSON map.
 pub fn decode_map_header<T: DeserializeOwned>(text: &str) -> Result<BTreeMap<String, T>, CredentialsError> {
     if text.is_empty() {
         return Ok(BTreeMap::new());
@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn parses_registry_auth_headers() {
-        // Nothing, and `{}`, `123`, `""` and `null` as they are or in base64.
+        // An empty value, and `{}`, `123`, `""` and `null`, raw or in base64.
         for anonymous in [
             "", "e30=", "{}", "123", "MTIz", "IiI=", "bnVsbA==", "%", "IngiCg==",
         ] {

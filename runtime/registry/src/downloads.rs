@@ -1,4 +1,4 @@
-//! Single files of web servers, as builds add them by their URL.
+//! Downloads single files over HTTP for `ADD <url>` in builds.
 
 use std::io::{self, Read};
 use std::time::Duration;
@@ -16,25 +16,25 @@ use crate::error::RegistryError;
 use crate::repository::Registries;
 use crate::requests::{empty_body, response_error};
 
-/// How long a server may send nothing.
+/// Maximum time without data from the server.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Pieces that wait to be taken.
+/// Maximum number of chunks buffered for the reader.
 const MAX_BUFFERED_CHUNKS: usize = 16;
 
-/// A file that a server has begun to send.
+/// A file download whose response headers have arrived.
 #[derive(Debug)]
 pub struct WebFile {
-    /// What it is called, by its URL or else by the server.
+    /// The file name, from the URL or else from `Content-Disposition`.
     pub name: Option<String>,
-    /// When it was changed, as the server says it: `Tue, 05 Mar 2024 10:00:00 GMT`.
+    /// The `Last-Modified` header, such as `Tue, 05 Mar 2024 10:00:00 GMT`.
     pub modified: Option<String>,
     url: String,
     limit: u64,
     body: Incoming,
 }
 
-/// Reads a file as it comes. It must not be read where other work would have to wait.
+/// A blocking reader for a download in progress. Do not use it on an async worker thread.
 #[derive(Debug)]
 pub struct WebReader {
     chunks: mpsc::Receiver<io::Result<Bytes>>,
@@ -42,10 +42,10 @@ pub struct WebReader {
 }
 
 impl Registries {
-    /// Asks for a file by `http://` or `https://`. Redirections are followed, but not from TLS to none.
+    /// Starts downloading an `http://` or `https://` URL. Follows redirects, except from HTTPS to HTTP.
     ///
     /// # Errors
-    /// When the server does not have it or cannot be asked, or says that it is longer than `limit` bytes.
+    /// If the server is unreachable, does not have the file, or reports a length above `limit` bytes.
     pub async fn download(&self, url: &str, limit: u64) -> Result<WebFile, RegistryError> {
         let parsed = encode_url(url).parse::<Uri>();
         let parsed = parsed.map_err(|error| RegistryError::unexpected(url, error.to_string()))?;
@@ -88,13 +88,13 @@ impl Registries {
 }
 
 impl WebFile {
-    /// Gives the file to a thread that may wait for it. A file that is longer than allowed, or breaks off, ends with an error.
+    /// Converts the download into a blocking reader. Reads fail if the file exceeds the size limit or is truncated.
     #[must_use]
     pub fn into_reader(self) -> WebReader {
         let (sender, chunks) = mpsc::channel(MAX_BUFFERED_CHUNKS);
         tokio::spawn(async move {
             if let Err(error) = self.read(&sender).await {
-                // Whoever reads may have seen enough.
+                // The reader may already have been dropped.
                 drop(sender.send(Err(io::Error::other(error))).await);
             }
         });
@@ -108,7 +108,8 @@ impl WebFile {
         let mut remaining = self.limit;
         loop {
             let frame = timeout(IDLE_TIMEOUT, self.body.frame()).await;
-            let frame = frame.map_err(|_| RegistryError::unreachable(&self.url, "it has stopped sending"))?;
+            let frame =
+                frame.map_err(|_| RegistryError::unreachable(&self.url, "the server has stopped sending"))?;
             let Some(frame) = frame else { return Ok(()) };
             let frame = frame.map_err(|error| RegistryError::unreachable(&self.url, error))?;
             let Ok(chunk) = frame.into_data() else { continue };
@@ -138,10 +139,10 @@ impl Read for WebReader {
 }
 
 fn too_long(url: &str, limit: u64) -> RegistryError {
-    RegistryError::unexpected(url, format!("it is longer than {limit} bytes"))
+    RegistryError::unexpected(url, format!("the file is longer than {limit} bytes"))
 }
 
-/// A URL as people write it: blanks and other letters stand for what they are.
+/// Percent-encodes spaces and non-ASCII characters in a user-written URL, and drops the fragment.
 fn encode_url(url: &str) -> String {
     let plain = url.split('#').next().unwrap_or_default();
     let characters = plain.chars().map(|character| {
@@ -155,14 +156,14 @@ fn encode_url(url: &str) -> String {
     characters.collect()
 }
 
-/// The last part of a path.
+/// The last path segment, percent-decoded.
 fn file_name_from_path(path: &str) -> Option<String> {
     let name = path.rsplit('/').next()?;
     let name = percent_decode_str(name).decode_utf8_lossy().into_owned();
     valid_file_name(&name)
 }
 
-/// What `attachment; filename="NAME"` says.
+/// Extracts the file name from `attachment; filename="NAME"`.
 fn attachment_file_name(disposition: &str) -> Option<String> {
     let mut parts = disposition.split(';').map(str::trim);
     let name = parts.find_map(|part| part.strip_prefix("filename="))?;
@@ -175,7 +176,7 @@ fn valid_file_name(name: &str) -> Option<String> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test that cannot go on says so by a panic")]
+#[allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 mod tests {
     use std::io::Write;
     use std::net::TcpListener;
@@ -184,7 +185,7 @@ mod tests {
 
     use super::*;
 
-    /// A server that gives one answer.
+    /// Starts a server that sends one fixed response, and returns its URL.
     fn server(response: &'static str) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}/file", listener.local_addr().unwrap());
@@ -196,7 +197,7 @@ mod tests {
                 connection.read_exact(&mut byte).unwrap();
                 head.extend(byte);
             }
-            // Whoever has seen enough has gone.
+            // The client may already have disconnected.
             drop(connection.write_all(response.as_bytes()));
         });
         url

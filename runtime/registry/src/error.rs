@@ -1,74 +1,74 @@
-//! Why a registry does not do what it is asked for.
+//! Registry client errors.
 
 use std::error::Error;
 
-/// A failure, with the registry's own words where it has some.
+/// A failed registry request, with the registry's error message if it sent one.
 #[derive(Debug, thiserror::Error)]
 pub enum RegistryError {
-    /// Nobody answers, or nobody who is believed.
+    /// The connection failed or timed out, or the server certificate is not trusted.
     #[error("{host}: {}", chain(.source.as_ref()))]
     Unreachable {
-        /// The host.
+        /// The registry host.
         host: String,
-        /// Why.
+        /// The underlying error.
         source: Box<dyn Error + Send + Sync>,
     },
-    /// It answers that it does not.
+    /// The registry returned an HTTP error status.
     #[error("{message}")]
     Rejected {
-        /// The host.
+        /// The registry host.
         host: String,
-        /// The status of its answer.
+        /// The HTTP status code.
         status: u16,
-        /// What it says, in the form of docker: a code and words.
+        /// The registry's error in Docker's `code: message` format.
         message: String,
     },
-    /// It answers something else than was asked for.
+    /// The registry returned an unexpected response.
     #[error("{host}: {reason}")]
     Unexpected {
-        /// The host.
+        /// The registry host.
         host: String,
-        /// What.
+        /// The problem with the response.
         reason: String,
     },
-    /// It does not search, in docker's words; most registries cannot.
+    /// A search failed; most registries do not support search. The message follows Docker's.
     #[error("Unexpected status code {status}{}", no_search(*.status, .host))]
     Search {
-        /// The host.
+        /// The registry host.
         host: String,
-        /// The status of its answer.
+        /// The HTTP status code.
         status: u16,
     },
-    /// A certificate of the host's directory cannot be used.
+    /// A certificate in the host's `certs.d` directory is unusable.
     #[error("certificates of {host}: {reason}")]
     Certificates {
-        /// The host.
+        /// The registry host.
         host: String,
-        /// Why not.
+        /// Why the certificate is unusable.
         reason: String,
     },
-    /// What is sent or received does not go where it should.
+    /// A local I/O error while uploading or downloading.
     #[error("{0}")]
     Local(#[from] std::io::Error),
 }
 
-/// What a failure means to the one who asked.
+/// The category of a registry error, for callers to act on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RegistryErrorKind {
     /// There is no such repository, manifest or blob.
     NotFound,
-    /// It is there for others only, or not at all.
+    /// Access is denied (401 or 403), which can also mean that the repository does not exist.
     Denied,
-    /// Too many have been asked for.
+    /// The registry's rate limit was exceeded (429).
     RateLimited,
-    /// Another try may help.
+    /// A retry may succeed.
     Temporary,
-    /// Something else.
+    /// Any other error.
     Other,
 }
 
 impl RegistryError {
-    /// What it means.
+    /// The category of this error.
     #[must_use]
     pub fn kind(&self) -> RegistryErrorKind {
         match self {
@@ -101,7 +101,7 @@ impl RegistryError {
     }
 }
 
-/// What docker leaves to be guessed.
+/// A suffix for Docker's search error that names the host and explains a 404.
 fn no_search(status: u16, host: &str) -> String {
     match status {
         404 => format!(": {host} has no search"),
@@ -109,7 +109,7 @@ fn no_search(status: u16, host: &str) -> String {
     }
 }
 
-/// What is behind an error; what only repeats, or says no more than that there was one, is left out.
+/// Joins an error and its sources, omitting duplicates and the generic "client error" wrapper.
 fn chain(error: &(dyn Error + 'static)) -> String {
     let mut messages = vec![error.to_string()];
     let mut cause = error.source();

@@ -1,21 +1,21 @@
-//! Which host the name of a registry means, and how it is spoken to.
+//! Resolves a registry name to its hosts and their connection settings.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-/// The registry of names without one, as they are written.
+/// The default registry, as written in image references.
 pub(crate) const HUB: &str = "docker.io";
 
-/// Under this name clients keep the credentials for it.
+/// The key under which clients store Docker Hub credentials.
 const HUB_KEY: &str = "https://index.docker.io/v1/";
 
-/// Where it really is.
+/// The host of Docker Hub's registry API.
 const HUB_HOST: &str = "registry-1.docker.io";
 
-/// Where it is searched.
+/// The host of Docker Hub's search API.
 pub(crate) const HUB_INDEX: &str = "index.docker.io";
 
-/// The registry that somebody means who logs in to an address, which may be a URL.
+/// Normalizes a login address, which may be a URL, to a registry name.
 pub(crate) fn registry_of(address: &str) -> &str {
     let plain = address
         .trim_start_matches("https://")
@@ -26,7 +26,7 @@ pub(crate) fn registry_of(address: &str) -> &str {
     }
 }
 
-/// The name under which clients keep the login to an address.
+/// The key under which clients store the credentials for an address.
 #[must_use]
 pub fn login_key(address: &str) -> &str {
     match registry_of(address) {
@@ -35,14 +35,15 @@ pub fn login_key(address: &str) -> &str {
     }
 }
 
-/// What an engine is told about registries.
+/// The engine's registry configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegistryOptions {
-    /// URLs that are asked for images of Docker Hub first.
+    /// Mirror URLs to try first for Docker Hub images.
     pub mirrors: Vec<String>,
-    /// Hosts, with or without a port, and networks that are spoken to without verified TLS.
+    /// Insecure registries: hosts (with optional port) and CIDR networks that do not require verified TLS.
     pub insecure: Vec<String>,
-    /// Directories with the certificates of hosts: `HOST:PORT/*.crt` are believed, `*.cert` and `*.key` are shown.
+    /// Directories of per-host certificates: `HOST:PORT/*.crt` are trusted CAs; `*.cert` and `*.key` are the
+    /// client certificate and key.
     pub certificates: Vec<PathBuf>,
 }
 
@@ -56,37 +57,37 @@ impl Default for RegistryOptions {
     }
 }
 
-/// An entry that names no host.
+/// An invalid entry in the registry configuration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RegistryOptionsError {
-    /// Of the hosts without TLS.
+    /// An invalid insecure registry.
     #[error("insecure registry {0:?} is neither HOST, HOST:PORT nor a network such as 10.0.0.0/8")]
     Host(String),
-    /// Of the mirrors.
-    #[error("registry mirror {0:?} is no URL such as https://mirror.example.org")]
+    /// An invalid mirror URL.
+    #[error("registry mirror {0:?} is not a URL such as https://mirror.example.org")]
     Mirror(String),
 }
 
-/// A place where a registry answers.
+/// The address and connection settings of a registry or mirror.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Host {
-    /// Name and port, as they stand in a URL.
+    /// Host name and port, as in a URL.
     pub(crate) authority: String,
-    /// `https` or `http` where that is known.
+    /// `https` or `http`, if known.
     pub(crate) scheme: Option<&'static str>,
-    /// What stands in front of `/v2`.
+    /// The path prefix before `/v2`.
     pub(crate) prefix: String,
-    /// Its certificate need not be anybody's.
+    /// Whether to skip certificate verification.
     pub(crate) insecure: bool,
-    /// It only has copies, and gets no credentials.
+    /// Whether this is a mirror. Mirrors never receive credentials.
     pub(crate) is_mirror: bool,
 }
 
 impl RegistryOptions {
-    /// Whether all entries can be understood.
+    /// Validates the insecure registries and mirror URLs.
     ///
     /// # Errors
-    /// The first that cannot.
+    /// Returns the first invalid entry.
     pub fn validate(&self) -> Result<(), RegistryOptionsError> {
         for entry in &self.insecure {
             let is_network = entry.contains('/') && parse_cidr(entry).is_some();
@@ -102,7 +103,7 @@ impl RegistryOptions {
         invalid.map_or(Ok(()), |url| Err(RegistryOptionsError::Mirror(url.clone())))
     }
 
-    /// The hosts to ask for images of a registry, the best first; the last one is the registry itself.
+    /// The hosts to pull a registry's images from, in order: mirrors first, the registry itself last.
     pub(crate) fn hosts(&self, registry: &str) -> Vec<Host> {
         let is_hub = registry == HUB;
         let mirrors = self.mirrors.iter().filter(|_| is_hub).filter_map(|url| {
@@ -138,7 +139,7 @@ impl RegistryOptions {
     }
 }
 
-/// The host of an authority, without its port and brackets.
+/// The host part of a URL authority, without port and brackets.
 pub(crate) fn host_of(authority: &str) -> &str {
     let host = match authority.rsplit_once(':') {
         Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => host,
@@ -155,7 +156,7 @@ fn parse_mirror(url: &str) -> Option<Host> {
         _ => return None,
     };
     Some(Host {
-        // Without a name and a password, which are not sent, and would be logged.
+        // Strip the user name and password: they are not sent, and would appear in logs.
         authority: uri.authority()?.as_str().rsplit('@').next()?.to_owned(),
         scheme: Some(scheme),
         prefix: uri.path().trim_end_matches('/').to_owned(),

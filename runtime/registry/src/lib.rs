@@ -1,6 +1,6 @@
-//! Registries of images, as a client sees them: which host a name means, who may ask there, manifests and blobs.
+//! An image registry client: host resolution, authentication, manifests and blobs.
 //!
-//! It knows no disk but the certificates of hosts; whoever uses it says where bytes go.
+//! Its only disk access is reading certificates; the caller decides where data is stored.
 #![forbid(unsafe_code)]
 
 mod auth;

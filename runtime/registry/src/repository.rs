@@ -1,4 +1,4 @@
-//! A repository of a registry: requests with the right credentials, manifests and tags.
+//! A client for one repository: authenticated requests, manifests and tags.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -30,22 +30,22 @@ use crate::hosts::{Host, RegistryOptions, registry_of};
 use crate::requests::{RegistryRequest, empty_body, response_error};
 use crate::trust::TlsConfigCache;
 
-/// Longest wait for the head of an answer; registries that fetch from others take their time.
+/// Timeout for response headers. It is long because pull-through registries can be slow.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Tags of one repository; pages beyond are not asked for.
+/// Maximum tags listed per repository; further pages are not fetched.
 const MAX_TAGS: usize = 10_000;
 
 pub(crate) type Body = UnsyncBoxBody<Bytes, std::io::Error>;
 
-/// Everything that is known about registries; made once.
+/// Registry and proxy configuration shared by all repository clients; created once.
 #[derive(Debug, Clone)]
 pub struct Registries {
     options: Arc<RegistryOptions>,
     proxies: Arc<Matcher>,
 }
 
-/// A repository, asked with the credentials of one user.
+/// A repository client that uses one user's credentials.
 #[derive(Debug)]
 pub struct Repository {
     pub(crate) endpoints: Vec<RegistryEndpoint>,
@@ -56,21 +56,21 @@ pub struct Repository {
     pub(crate) credentials: Option<Credentials>,
 }
 
-/// A host, and what it has told about itself.
+/// A registry or mirror host, with its detected scheme and cached authorization.
 #[derive(Debug)]
 pub(crate) struct RegistryEndpoint {
     pub(crate) host: Host,
     pub(crate) scheme: OnceCell<&'static str>,
-    /// What opens it, by what is to be done.
+    /// Cached `Authorization` headers, by scope.
     pub(crate) auth_headers: Mutex<BTreeMap<String, HeaderValue>>,
 }
 
-/// A manifest, or a list of them.
+/// A fetched manifest or manifest list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FetchedManifest {
-    /// What names it.
+    /// The manifest's media type, digest and size.
     pub descriptor: Descriptor,
-    /// It itself.
+    /// The raw manifest.
     pub bytes: Bytes,
 }
 
@@ -82,7 +82,7 @@ struct Tags {
 }
 
 impl Registries {
-    /// Registries with these options, by the proxies that the environment names.
+    /// Creates the client, with proxy settings from the environment.
     #[must_use]
     pub fn new(options: RegistryOptions) -> Self {
         Self {
@@ -91,13 +91,13 @@ impl Registries {
         }
     }
 
-    /// What it was told.
+    /// The registry configuration.
     #[must_use]
     pub fn options(&self) -> &RegistryOptions {
         &self.options
     }
 
-    /// A repository of the registry with this name.
+    /// Creates a client for the repository `name` in `registry`.
     #[must_use]
     pub fn repository(&self, registry: &str, name: &str, credentials: Option<Credentials>) -> Repository {
         let connector = Connector::new(
@@ -127,10 +127,10 @@ impl Registries {
         }
     }
 
-    /// Whether a registry knows a user; it may give a token to use instead of the password.
+    /// Verifies credentials with the registry, which may return an identity token to use instead of the password.
     ///
     /// # Errors
-    /// When it does not, or cannot be asked.
+    /// If the registry rejects the credentials or is unreachable.
     pub async fn login(&self, credentials: Credentials) -> Result<Option<String>, RegistryError> {
         let address = credentials.serveraddress.clone();
         let repository = self.repository(registry_of(&address), "", Some(credentials));
@@ -139,7 +139,7 @@ impl Registries {
 }
 
 impl Repository {
-    /// The registry itself.
+    /// The endpoint of the registry itself, as opposed to a mirror.
     pub(crate) fn upstream(&self) -> &RegistryEndpoint {
         self.endpoints
             .last()
@@ -175,10 +175,11 @@ impl Repository {
         Err(response_error(&endpoint.host.authority, response).await)
     }
 
-    /// What names a manifest, by its tag or digest; none where the registry does not say it without sending it.
+    /// Resolves a tag or digest to a manifest descriptor with a HEAD request; `None` if the response has no
+    /// digest header.
     ///
     /// # Errors
-    /// When there is none, or the registry does not answer.
+    /// If the manifest does not exist or the registry is unreachable.
     pub async fn describe(&self, version: &str) -> Result<Option<Descriptor>, RegistryError> {
         let request = manifest_request(Method::HEAD, version);
         let response = self.request_with_mirrors(&request).await?;
@@ -198,10 +199,10 @@ impl Repository {
         }))
     }
 
-    /// A manifest by its tag or digest.
+    /// Fetches a manifest by tag or digest.
     ///
     /// # Errors
-    /// When there is none, it is longer than any that makes sense, or has another digest than it was asked by.
+    /// If the manifest does not exist, exceeds the size limit, or does not match the requested digest.
     pub async fn manifest(&self, version: &str) -> Result<FetchedManifest, RegistryError> {
         let response = self
             .request_with_mirrors(&manifest_request(Method::GET, version))
@@ -234,10 +235,10 @@ impl Repository {
         })
     }
 
-    /// All tags.
+    /// Lists the repository's tags.
     ///
     /// # Errors
-    /// When the registry does not tell them.
+    /// If the registry does not return the tag list.
     pub async fn tags(&self) -> Result<Vec<String>, RegistryError> {
         let mut tags = Vec::new();
         let mut next = Some("/tags/list".to_owned());
@@ -260,10 +261,10 @@ impl Repository {
         Ok(tags)
     }
 
-    /// Puts a manifest under a tag or its digest.
+    /// Pushes a manifest under a tag or its digest.
     ///
     /// # Errors
-    /// When the registry does not take it.
+    /// If the registry rejects the manifest.
     pub async fn put_manifest(
         &self,
         version: &str,
@@ -277,13 +278,13 @@ impl Repository {
             self.request(self.upstream(), &request, body.boxed_unsync())
         };
         match put().await {
-            // The token has ended since the last blob; there is a new one now.
+            // The token expired after the last blob upload. The failed request renewed it, so retry.
             Err(error) if error.kind() == RegistryErrorKind::Denied => put().await.map(drop),
             done => done.map(drop),
         }
     }
 
-    /// The whole of a short answer.
+    /// Reads a whole response body of at most `limit` bytes.
     pub(crate) async fn read_limited_body(
         &self,
         response: Response<Incoming>,
@@ -295,7 +296,8 @@ impl Repository {
             Limited::new(response.into_body(), limit).collect(),
         )
         .await;
-        let body = body.map_err(|_| RegistryError::unreachable(host, "the answer did not end in time"))?;
+        let body =
+            body.map_err(|_| RegistryError::unreachable(host, "timed out reading the response body"))?;
         Ok(body
             .map_err(|error| RegistryError::unreachable(host, error))?
             .to_bytes())
@@ -310,7 +312,7 @@ fn manifest_request(method: Method, version: &str) -> RegistryRequest {
         .fold(request, |request, kind| request.header(ACCEPT, kind))
 }
 
-/// `<URL>; rel="next"`
+/// Extracts the next page's URL from a `Link: <URL>; rel="next"` header.
 fn next_page(headers: &HeaderMap) -> Option<String> {
     let link = headers.get(LINK)?.to_str().ok()?;
     let (url, rest) = link.trim().strip_prefix('<')?.split_once('>')?;

@@ -1,4 +1,4 @@
-//! Requests to a registry: what they lead to, who is asked next, and refusals in words.
+//! Sends registry requests: redirects, mirror fallback and error responses.
 
 use std::sync::PoisonError;
 use std::time::Duration;
@@ -16,31 +16,31 @@ use crate::connect::proxy_for;
 use crate::error::RegistryError;
 use crate::repository::{Body, RESPONSE_TIMEOUT, RegistryEndpoint, Repository};
 
-/// Redirections in a row.
+/// Maximum number of consecutive redirects.
 const MAX_REDIRECTS: usize = 10;
 
-/// What a refusal may say.
+/// Size limit for the body of an error response.
 const MAX_ERROR_BODY_BYTES: usize = 64 * 1024;
 
-/// Where a place with TLS may send its clients on to.
+/// Which redirects from an HTTPS endpoint are followed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RedirectPolicy {
-    /// To places with TLS.
+    /// Only redirects to HTTPS URLs.
     HttpsOnly,
-    /// Anywhere: what comes is checked by its digest.
+    /// Any redirect, because the content is verified by its digest.
     Any,
 }
 
-/// A request that can be sent again, except for its body.
+/// A request without its body, so that it can be retried.
 #[derive(Debug, Clone)]
 pub(crate) struct RegistryRequest {
     pub(crate) method: Method,
-    /// Behind the name of the repository, or a whole URL.
+    /// A path relative to the repository, or an absolute URL.
     pub(crate) path: String,
     pub(crate) headers: HeaderMap,
-    /// `pull` or `pull,push`.
+    /// The actions of the token scope: `pull` or `pull,push`.
     pub(crate) actions: &'static str,
-    /// Further repositories that are read.
+    /// The source repository of a cross-repository mount, which needs `pull` scope.
     pub(crate) mount_source: Option<String>,
 }
 
@@ -55,7 +55,7 @@ impl RegistryRequest {
         }
     }
 
-    /// Many registries keep their blobs on hosts without TLS.
+    /// Blob downloads may redirect to plain HTTP, because many registries store blobs on hosts without TLS.
     fn redirect_policy(&self) -> RedirectPolicy {
         let is_read = matches!(self.method, Method::GET | Method::HEAD);
         if is_read && self.path.starts_with("/blobs/sha256:") {
@@ -78,7 +78,7 @@ impl RegistryRequest {
 struct ErrorResponse {
     #[serde(deserialize_with = "nullable")]
     errors: Vec<ErrorEntry>,
-    /// What token servers say.
+    /// The error message field used by token servers.
     #[serde(deserialize_with = "nullable")]
     details: String,
 }
@@ -93,7 +93,7 @@ struct ErrorEntry {
 }
 
 impl Repository {
-    /// Asks every place in turn until one answers with success; the registry's own answer is the one that counts.
+    /// Tries each mirror, then the registry, until one succeeds. If all fail, returns the registry's error.
     pub(crate) async fn request_with_mirrors(
         &self,
         request: &RegistryRequest,
@@ -106,16 +106,16 @@ impl Repository {
             match self.request(mirror, request, empty_body()).await {
                 Ok(response) => return Ok(response),
                 Err(error) => {
-                    tracing::debug!(mirror = mirror.host.authority, %error, "a mirror does not have it")
+                    tracing::debug!(mirror = mirror.host.authority, %error, "mirror request failed")
                 }
             }
         }
         self.request(upstream, request, empty_body()).await
     }
 
-    /// Sends a request with what opens the place, follows where it leads, and turns refusals into errors. Where the place does
-    /// not yet know who asks, a request with a body may have to be sent again. What opens the place is for its host alone: where
-    /// the place sends its clients on to another one, that one gets the request without it, also when it asks for a password.
+    /// Sends an authorized request, follows redirects, and converts error statuses to errors. After an
+    /// authentication challenge, the caller must resend a request that has a body. Credentials go only to the
+    /// endpoint's own host: another host that it points to never gets them, even if it sends a challenge.
     pub(crate) async fn request(
         &self,
         endpoint: &RegistryEndpoint,
@@ -188,7 +188,7 @@ impl Repository {
         Err(response_error(host, response).await)
     }
 
-    /// What is to be done, in the words of token servers.
+    /// The token scope that a request needs.
     fn scope(&self, request: &RegistryRequest) -> String {
         let own = format!("repository:{}:{}", self.name, request.actions);
         match &request.mount_source {
@@ -197,7 +197,7 @@ impl Repository {
         }
     }
 
-    /// The URL of a path within the repository, or of a whole one.
+    /// Resolves a repository-relative path or an absolute URL.
     pub(crate) async fn url_of(&self, endpoint: &RegistryEndpoint, path: &str) -> Result<Uri, RegistryError> {
         if path.starts_with('/') && !path.starts_with("/v2/") {
             self.url(endpoint, &format!("/v2/{}{path}", self.name)).await
@@ -206,7 +206,7 @@ impl Repository {
         }
     }
 
-    /// The URL of a path at a place. Whether a host without verified TLS speaks TLS at all is found out once.
+    /// Builds the URL of a path on an endpoint. An insecure host is probed once for TLS support.
     pub(crate) async fn url(&self, endpoint: &RegistryEndpoint, path: &str) -> Result<Uri, RegistryError> {
         let host = &endpoint.host.authority;
         let parse = |text: String| {
@@ -224,7 +224,7 @@ impl Repository {
             {
                 Ok(_) => Ok("https"),
                 Err(error) => {
-                    tracing::debug!(host, %error, "a registry without TLS, or none");
+                    tracing::debug!(host, %error, "HTTPS probe of the registry failed, trying HTTP");
                     let root = parse(format!("http://{host}/v2/"))?;
                     let plain = self.exchange(endpoint, &Method::GET, root, HeaderMap::new(), empty_body());
                     plain.await.map(|_| "http")
@@ -238,7 +238,7 @@ impl Repository {
         ))
     }
 
-    /// One request and all that it leads to. What opens one host is not shown to another one.
+    /// Sends a request and follows redirects. The `Authorization` header is not forwarded to other hosts.
     pub(crate) async fn exchange(
         &self,
         endpoint: &RegistryEndpoint,
@@ -281,8 +281,9 @@ impl Repository {
             };
             let response = timeout(limit, self.client.request(request)).await;
             let describe_request = || format!("Get \"{url}\"");
-            let response =
-                response.map_err(|_| RegistryError::unreachable(&describe_request(), "no answer in time"))?;
+            let response = response.map_err(|_| {
+                RegistryError::unreachable(&describe_request(), "timed out waiting for a response")
+            })?;
             let response =
                 response.map_err(|error| RegistryError::unreachable(&describe_request(), error))?;
             if !response.status().is_redirection() || !matches!(*method, Method::GET | Method::HEAD) {
@@ -293,7 +294,8 @@ impl Repository {
                 .get(LOCATION)
                 .and_then(|value| value.to_str().ok());
             let next = next.and_then(|next| resolve_location(&url, next));
-            let next = next.ok_or_else(|| RegistryError::unexpected(host, "it redirects to nowhere"))?;
+            let next =
+                next.ok_or_else(|| RegistryError::unexpected(host, "redirect has no valid location"))?;
             if policy == RedirectPolicy::HttpsOnly {
                 check_no_tls_downgrade(endpoint, &url, &next)?;
             }
@@ -302,20 +304,21 @@ impl Repository {
             }
             url = next;
         }
-        Err(RegistryError::unexpected(host, "it redirects without end"))
+        Err(RegistryError::unexpected(host, "too many redirects"))
     }
 }
 
-/// Fails where a place with TLS sends its clients to one without.
+/// Rejects a redirect from HTTPS to HTTP, unless the registry is insecure.
 fn check_no_tls_downgrade(endpoint: &RegistryEndpoint, from: &Uri, to: &Uri) -> Result<(), RegistryError> {
     if from.scheme_str() != Some("https") || to.scheme_str() == Some("https") || endpoint.host.insecure {
         return Ok(());
     }
-    let reason = format!("it redirects to {to}, which has no TLS");
+    let reason = format!("the server redirects to {to}, which has no TLS");
     Err(RegistryError::unexpected(&endpoint.host.authority, reason))
 }
 
-/// Whether what opens one URL may be sent to another: to the same host, and never without TLS where there was some.
+/// Whether credentials for one URL may be sent to another: only to the same host and port, and never from
+/// HTTPS to HTTP.
 fn may_forward_credentials(from: &Uri, to: &Uri) -> bool {
     let is_secure = |uri: &Uri| uri.scheme_str() == Some("https");
     let port = |uri: &Uri| {
@@ -330,7 +333,7 @@ pub(crate) fn empty_body() -> Body {
     Empty::new().map_err(|never| match never {}).boxed_unsync()
 }
 
-/// Where a redirection leads.
+/// Resolves a `Location` header against the request URL.
 pub(crate) fn resolve_location(from: &Uri, to: &str) -> Option<Uri> {
     if to.starts_with("http://") || to.starts_with("https://") {
         return to.parse().ok();
@@ -346,7 +349,7 @@ pub(crate) fn resolve_location(from: &Uri, to: &str) -> Option<Uri> {
     format!("{origin}{directory}/{to}").parse().ok()
 }
 
-/// The registry's words, as docker shows them.
+/// Converts an error response to an error, formatted as Docker does.
 pub(crate) async fn response_error(host: &str, response: Response<Incoming>) -> RegistryError {
     let status = response.status();
     let body = timeout(

@@ -1,4 +1,4 @@
-//! Searching for repositories, by the first version of the interface of registries: only Docker Hub and a few others answer.
+//! Repository search through the registry v1 API, which only Docker Hub and a few others support.
 
 use berth_wire::docker::{SearchResult, nullable};
 use berth_wire::oci::MAX_DOCUMENT;
@@ -22,11 +22,11 @@ struct SearchResponse {
 }
 
 impl Registries {
-    /// At most `limit` repositories that fit a term, as the registry sorts them. The term names the registry as the name of an
-    /// image does.
+    /// Returns at most `limit` repositories matching `term`, in the registry's order. Like an image name, the
+    /// term may start with a registry.
     ///
     /// # Errors
-    /// When the registry cannot be asked, or has no search.
+    /// If the registry is unreachable or does not support search.
     pub async fn search(
         &self,
         term: &str,
@@ -40,13 +40,13 @@ impl Registries {
     }
 }
 
-/// The registry that a search for a term asks.
+/// The registry that a search term refers to.
 #[must_use]
 pub fn searched_registry(term: &str) -> &str {
     split_term(term).0
 }
 
-/// The registry, and what is looked for there.
+/// Splits a search term into registry and query.
 fn split_term(term: &str) -> (&str, &str) {
     let named = term.split_once('/');
     match named.filter(|(first, _)| first.contains(['.', ':']) || *first == "localhost") {
@@ -56,7 +56,7 @@ fn split_term(term: &str) -> (&str, &str) {
     }
 }
 
-/// Images of Docker itself are known there without their folder.
+/// Docker Hub indexes official images without the `library/` prefix.
 fn strip_library_prefix(query: &str) -> &str {
     query.strip_prefix("library/").unwrap_or(query)
 }
@@ -94,7 +94,7 @@ impl Repository {
         }
         let bytes = self.read_limited_body(response, MAX_DOCUMENT).await?;
         let response: SearchResponse = serde_json::from_slice(&bytes)
-            .map_err(|error| RegistryError::unexpected(host, format!("its answer to a search: {error}")))?;
+            .map_err(|error| RegistryError::unexpected(host, format!("invalid search response: {error}")))?;
         Ok(response.results)
     }
 }

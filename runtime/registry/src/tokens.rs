@@ -1,4 +1,4 @@
-//! What opens a registry: a password, or a token that another server gives for it.
+//! Registry authentication: basic auth, or a bearer token from a token server.
 
 use berth_wire::docker::nullable;
 use berth_wire::oci::MAX_DOCUMENT;
@@ -27,14 +27,14 @@ struct Token {
     refresh_token: String,
 }
 
-/// What opens a place, and what may be used instead of the password from now on.
+/// An `Authorization` header, and an optional refresh token to use instead of the password from now on.
 #[derive(Debug)]
 pub(crate) struct Authorization {
     pub(crate) header: HeaderValue,
     pub(crate) refresh_token: Option<String>,
 }
 
-/// How a token is asked for.
+/// An HTTP request to a token server.
 struct TokenRequest {
     method: Method,
     url: String,
@@ -43,7 +43,7 @@ struct TokenRequest {
 }
 
 impl Repository {
-    /// Answers a challenge; `scope` is what is to be done, and nothing at a login.
+    /// Responds to a `WWW-Authenticate` challenge. `scope` is the access needed, or `None` for a login.
     pub(crate) async fn authorize(
         &self,
         endpoint: &RegistryEndpoint,
@@ -77,7 +77,7 @@ impl Repository {
             return plain(&format!("Bearer {}", login.registrytoken));
         }
         if credentials.is_some() && !self.may_send_password(endpoint, realm) {
-            let reason = format!("it wants the password to be sent to {realm}, which has no TLS");
+            let reason = format!("the registry wants the password to be sent to {realm}, which has no TLS");
             return Err(RegistryError::unexpected(host, reason));
         }
         let mut query: Vec<(&str, &str)> = service
@@ -100,7 +100,7 @@ impl Repository {
         self.token(endpoint, realm, request).await
     }
 
-    /// Whether a server that gives tokens has TLS, or is one of those that are spoken to without.
+    /// Whether the token server may receive the password: it must use TLS or be configured as insecure.
     fn may_send_password(&self, endpoint: &RegistryEndpoint, realm: &str) -> bool {
         let Ok(uri) = realm.parse::<Uri>() else {
             return false;
@@ -114,7 +114,7 @@ impl Repository {
             || self.options.is_insecure(authority)
     }
 
-    /// Asks the server that gives tokens.
+    /// Fetches a bearer token from the token server.
     async fn token(
         &self,
         endpoint: &RegistryEndpoint,
@@ -125,7 +125,7 @@ impl Repository {
         let url: Uri = request
             .url
             .parse()
-            .map_err(|_| RegistryError::unexpected(host, format!("its tokens are at {realm:?}")))?;
+            .map_err(|_| RegistryError::unexpected(host, format!("invalid token server URL {realm:?}")))?;
         let body = Full::new(Bytes::from(request.body))
             .map_err(|never| match never {})
             .boxed_unsync();
@@ -150,7 +150,7 @@ impl Repository {
     }
 }
 
-/// With a password in a header, or with what an earlier login gave in its place.
+/// Builds a token request that uses basic auth, or the identity token from an earlier login.
 fn token_request<'a>(
     host: &str,
     realm: &str,
@@ -190,9 +190,8 @@ fn token_request<'a>(
 }
 
 fn sensitive_header(host: &str, text: &str) -> Result<HeaderValue, RegistryError> {
-    let mut value = HeaderValue::from_str(text).map_err(|_| {
-        RegistryError::unexpected(host, "its token, or the password, does not fit into a header")
-    })?;
+    let mut value = HeaderValue::from_str(text)
+        .map_err(|_| RegistryError::unexpected(host, "the token or password is not a valid header value"))?;
     value.set_sensitive(true);
     Ok(value)
 }

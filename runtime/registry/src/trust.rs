@@ -1,4 +1,5 @@
-//! Whom to believe of the hosts, and what to show them: the system's authorities and those of a host's own directory.
+//! TLS configuration per registry host: system CAs, plus CAs and a client certificate from the host's
+//! `certs.d` directory.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,19 +16,19 @@ use tokio_rustls::TlsConnector;
 use crate::error::RegistryError;
 use crate::hosts::RegistryOptions;
 
-/// Connectors by host. Files are read when a host is first spoken to.
+/// A cache of TLS configurations by host. Certificate files are read on the first connection to a host.
 #[derive(Debug)]
 pub(crate) struct TlsConfigCache {
     options: Arc<RegistryOptions>,
     configs: Mutex<BTreeMap<String, Arc<ClientConfig>>>,
 }
 
-/// The files of one host.
+/// The certificate files of one registry host.
 #[derive(Debug, Default)]
 struct CertFiles {
-    /// Authorities that are believed.
+    /// Trusted CA certificates.
     ca_certs: Vec<PathBuf>,
-    /// A certificate that is shown, and its key.
+    /// The client certificate and its key.
     client_cert: Option<(PathBuf, PathBuf)>,
 }
 
@@ -81,7 +82,7 @@ impl TlsConfigCache {
             }
             if trusted.is_empty() {
                 return Err(
-                    "this system has no list of trusted authorities (package ca-certificates)".to_owned(),
+                    "this system has no trusted CA certificates (package ca-certificates)".to_owned(),
                 );
             }
             Arc::new(CaServerVerifier::new(Arc::new(TrustedCas::from_parsable(
@@ -100,7 +101,7 @@ impl TlsConfigCache {
                 let read = |path: &Path| Pem::read(path).map_err(|error| error.to_string());
                 let identity = TlsIdentity::new(&read(&cert)?, &read(&key)?, &provider);
                 let identity =
-                    identity.map_err(|_| format!("{} and its key do not go together", cert.display()))?;
+                    identity.map_err(|_| format!("{} and its key do not match", cert.display()))?;
                 builder.with_client_cert_resolver(identity.resolver())
             }
         };

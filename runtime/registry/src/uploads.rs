@@ -1,4 +1,4 @@
-//! Blobs on their way to a registry: what it has is not sent, what another repository there has is mounted.
+//! Blob uploads. Existing blobs are skipped, and blobs in another repository of the same registry are mounted.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -15,18 +15,18 @@ use crate::error::{RegistryError, RegistryErrorKind};
 use crate::repository::Repository;
 use crate::requests::{RegistryRequest, empty_body, resolve_location};
 
-/// What became of a blob that a registry is to have.
+/// The outcome of a blob upload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UploadOutcome {
-    /// It was there.
+    /// The repository already had the blob.
     AlreadyExists,
-    /// It was there in another repository.
+    /// The blob was mounted from another repository.
     Mounted,
-    /// It was sent.
+    /// The blob was uploaded.
     Sent,
 }
 
-/// Pieces of a file that somebody reads.
+/// Adapts a stream of byte chunks to HTTP body frames.
 struct FrameStream<S>(S);
 
 impl<S: Stream<Item = std::io::Result<Bytes>> + Unpin> Stream for FrameStream<S> {
@@ -40,11 +40,11 @@ impl<S: Stream<Item = std::io::Result<Bytes>> + Unpin> Stream for FrameStream<S>
 }
 
 impl Repository {
-    /// Makes sure that the repository has a blob. `from` are other repositories of the registry that may have it; `read` gives
-    /// its bytes, once for each try.
+    /// Ensures that the repository has a blob. `from` lists repositories of the same registry to try mounting
+    /// it from; `read` opens its content, once per attempt.
     ///
     /// # Errors
-    /// When the registry does not take it.
+    /// If the registry rejects the upload.
     pub async fn upload<S>(
         &self,
         blob: &Descriptor,
@@ -54,12 +54,13 @@ impl Repository {
     where
         S: Stream<Item = std::io::Result<Bytes>> + Send + Unpin + 'static,
     {
-        /// Tries of one blob.
+        /// Maximum upload attempts per blob.
         const MAX_ATTEMPTS: u32 = 3;
         let request = RegistryRequest::new(Method::HEAD, format!("/blobs/{}", blob.digest), "pull,push");
         match self.request(self.upstream(), &request, empty_body()).await {
             Ok(_) => return Ok(UploadOutcome::AlreadyExists),
-            // Who may only push is not told what is there; whether that may be done is said by the upload.
+            // A push-only user cannot check whether a blob exists; the upload itself will show whether
+            // pushing is allowed.
             Err(RegistryError::Rejected { .. }) => {}
             Err(error) => return Err(error),
         }
@@ -85,7 +86,8 @@ impl Repository {
             mount_source: Some(other.to_owned()),
             ..RegistryRequest::new(Method::POST, path, "pull,push").header(CONTENT_LENGTH, "0")
         };
-        // A registry that does not do it, or not for this user, begins an upload instead, or refuses; either is no harm.
+        // If the mount is unsupported or not permitted, the registry starts an upload or returns an error;
+        // both are harmless.
         match self.request(self.upstream(), &request, empty_body()).await {
             Ok(response) => Ok(response.status() == StatusCode::CREATED),
             Err(RegistryError::Rejected { .. }) => Ok(false),
@@ -109,7 +111,7 @@ impl Repository {
         let base = self.url_of(endpoint, "/blobs/uploads/").await?;
         let location = location.and_then(|location| resolve_location(&base, location));
         let location =
-            location.ok_or_else(|| RegistryError::unexpected(host, "it does not say where a blob goes"))?;
+            location.ok_or_else(|| RegistryError::unexpected(host, "the response has no upload location"))?;
         let separator = if location.query().is_some() { '&' } else { '?' };
         let request = RegistryRequest::new(
             Method::PUT,

@@ -1,4 +1,4 @@
-//! What scheduler and agents tell each other about a container. [`crate::keys`] says where each document stands.
+//! The documents that the scheduler and agents exchange through the store. [`crate::keys`] defines their keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,17 +8,18 @@ use serde_json::Value;
 
 use crate::rule::Rule;
 
-/// The value of the lease of a host whose process has ended while its containers run on: nothing moves from it, nothing goes to it.
+/// The lease value of a host whose process has exited while its containers keep running. No containers move
+/// to or from such a host.
 pub const AWAY: &str = "away";
 
-/// The fact of a host whose agent and scheduler know [`Handover`]. Until all hosts have it, a planned move removes the old
-/// instance first.
+/// The host attribute that advertises support for [`Handover`]. Until all hosts have it, a planned move
+/// removes the old instance first.
 pub const HANDOVER_ATTRIBUTE: &str = "handover";
 
 /// The labels and the availability that operators have given a host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
-    /// What clients see.
+    /// The settings exposed to clients.
     #[serde(flatten)]
     pub host: HostSettings,
     /// The index of the write that last set the availability, if only labels have changed since.
@@ -26,66 +27,67 @@ pub struct Settings {
     pub availability_index: Option<u64>,
 }
 
-/// What a client has asked for.
+/// A client's request to create a container in the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Request {
-    /// The name; empty lets the engine choose one.
+    /// The container name; if empty, the engine generates one.
     pub name: String,
-    /// The host that the client asked.
+    /// The host that received the client's request.
     pub asked: String,
-    /// The image, as it was when the client asked.
+    /// The image, as resolved at request time.
     pub image: Image,
-    /// What the container takes and shares.
+    /// The container's resource and colocation requirements.
     #[serde(rename = "needs")]
     pub requirements: Requirements,
-    /// Conditions on the labels of its host.
+    /// Constraints on host labels.
     pub constraints: Vec<Rule>,
-    /// Conditions on the containers and images of its host.
+    /// Affinity rules on a host's containers and images.
     pub affinities: Vec<Rule>,
-    /// Where the things were that it names.
+    /// The locations, at request time, of the host-local resources that the container uses.
     pub pins: Vec<Pin>,
-    /// Whether it moves when its host is lost.
+    /// Whether the container is rescheduled when its host is lost.
     pub reschedule: ReschedulePolicy,
-    /// What it is a copy of: `spread` puts copies on different hosts.
+    /// The service that the container is a replica of: `spread` puts replicas on different hosts.
     pub service: String,
-    /// Which copy of a compose service it is. Compose creates a successor while its predecessor still has the ports.
+    /// The replica slot in a Compose service. Compose creates the replacement while the old container still
+    /// holds the ports.
     pub slot: String,
-    /// The body of Docker's request.
+    /// The body of the Docker create request.
     pub create: Value,
-    /// Bodies that create its networks, by their ids, and its volumes, by their names.
+    /// Create request bodies for the container's networks, by id.
     pub networks: BTreeMap<String, Value>,
-    /// See `networks`.
+    /// Create request bodies for the container's volumes, by name.
     pub volumes: BTreeMap<String, Value>,
 }
 
-/// An image.
+/// The image of a requested container.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Image {
-    /// The digest of its configuration.
+    /// The digest of the image configuration.
     pub id: String,
-    /// What the client called it.
+    /// The image name given by the client.
     pub name: String,
-    /// `REPOSITORY@DIGEST`, by which a registry has it; empty if none does.
+    /// `REPOSITORY@DIGEST` for pulling the image; empty if no registry has it.
     pub digest: String,
-    /// As Go calls it.
+    /// The CPU architecture, as a `GOARCH` name.
     pub architecture: String,
 }
 
-/// What a container takes of its host, and what it shares with others there.
+/// The resources that a container reserves on its host, and its colocation requirements.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Requirements {
-    /// Memory, processors and the ports that the client named.
+    /// Memory, CPUs and explicitly requested host ports.
     pub reserved: Reserved,
-    /// What it has that only its host can give, such as `volume data`.
+    /// A host-local resource that pins the container to its host, such as `volume data`.
     pub bound: Option<String>,
-    /// Networks and containers that it has to be on one host with.
+    /// Networks and containers that must be on the same host as this container.
     pub ties: BTreeSet<LocalResource>,
 }
 
-/// Something that exists on one host.
+/// A host-local resource that a container depends on.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LocalResource {
@@ -95,21 +97,21 @@ pub enum LocalResource {
     Container(String),
     /// A volume, by its name.
     Volume(String),
-    /// A path, a device or an address.
+    /// A host path, device or address.
     Host,
 }
 
-/// Where something was that a request names.
+/// The location, at request time, of a host-local resource that the request refers to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pin {
-    /// The thing.
+    /// The host-local resource.
     pub tie: LocalResource,
-    /// The same for people.
+    /// A human-readable description of the resource.
     #[serde(rename = "words")]
     pub description: String,
-    /// The hosts that had it; none for a volume that is only a name yet.
+    /// The hosts that had the resource; empty for a volume that does not exist yet.
     pub hosts: Vec<String>,
-    /// Nothing uses it yet, so another host can recreate it.
+    /// The resource is still unused, so another host can recreate it.
     pub is_soft: bool,
 }
 
@@ -117,95 +119,96 @@ pub struct Pin {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ReschedulePolicy {
-    /// If its restart policy would start it after a reboot.
+    /// Reschedule the container if its restart policy would start it after a reboot.
     #[default]
     ByPolicy,
-    /// If it runs.
+    /// Reschedule the container if it is running.
     Always,
-    /// It does not.
+    /// Never reschedule the container.
     Never,
 }
 
-/// The host of a container. Registrations are written on condition of this very text, so that no field may be added.
+/// A container's assignment to a host. Registration writes are conditional on this exact serialized value, so
+/// do not add fields.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placement {
     /// The host's id.
     pub host: String,
-    /// It begins at 1 and grows with each move.
+    /// Starts at 1 and increases with each move.
     pub generation: u64,
 }
 
-/// What the scheduler has to say beside the place.
+/// Scheduler decisions and explanations that accompany a placement.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Plan {
-    /// Why this host and not the others.
+    /// Why this host was selected over the others.
     pub reasons: Vec<String>,
-    /// The host that it has left; empty before its first move.
+    /// The container's previous host; empty before its first move.
     pub from: String,
-    /// The new host starts it. After the first placement the client does.
+    /// Whether the new host starts the container. After the initial placement, the client starts it.
     pub starts: bool,
-    /// The ports that its last host chose for it are free on the new one.
+    /// The ports dynamically allocated on the previous host are free on the new one.
     pub keeps_ports: bool,
     /// The reported instance was evicted: the container cannot go back to it.
     pub is_final: bool,
-    /// The host that keeps its image ready; empty for none.
+    /// The standby host, which prefetches the image; empty if there is none.
     pub standby: String,
-    /// Hosts that could not make it, with their words.
+    /// Hosts that failed to create the container, with their error messages.
     pub failed: BTreeMap<String, String>,
-    /// What it waits for.
+    /// Why the container is pending.
     pub waits: String,
-    /// Why it stays on a host that it was asked to leave.
+    /// Why the container remains on a host that it was asked to leave.
     pub stays: String,
     /// In a [`Handover`]: the ids of all containers that move together.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub handover: Vec<String>,
-    /// That of an aborted move. It is not given again: a backup may hold an eviction for it.
+    /// The generation of an aborted move. It is never reused, because a backup may hold an eviction for it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub aborted_generation: Option<u64>,
 }
 
-/// Which host has the instance of a container. Each other instance has an eviction.
+/// An agent's report that its host has the current instance of a container. Every other instance has an eviction.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Report {
-    /// The place that the instance was made for.
+    /// The placement that the instance was created for.
     #[serde(rename = "place")]
     pub placement: Placement,
-    /// The engine has it; until then the host has only taken the task.
+    /// Whether the engine has created the container; until then the host has only accepted the placement.
     #[serde(rename = "is_made")]
     pub is_created: bool,
-    /// How the container was last seen, on any host; none before it was first made.
+    /// The container's last observed status on any host; `None` until it is first created.
     #[serde(rename = "facts")]
     pub observed: Option<ContainerStatus>,
 }
 
-/// A container as its host sees it.
+/// A container's status as observed by its host.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ContainerStatus {
-    /// Its present name.
+    /// The container's current name.
     pub name: String,
-    /// Whether it runs.
+    /// Whether the container is created, running or exited.
     #[serde(rename = "activity")]
     pub run_state: RunState,
-    /// Its restart policy would start it after a reboot.
+    /// The container's restart policy would start it after a reboot.
     pub restarts: bool,
-    /// It is removed when it ends.
+    /// The container is removed when it exits (`--rm`).
     pub is_temporary: bool,
-    /// What it takes and shares now.
+    /// The current resource and colocation requirements.
     #[serde(rename = "needs")]
     pub requirements: Requirements,
-    /// Ports of the host that the engine chose for it.
+    /// Host ports that the engine allocated dynamically.
     pub chosen_ports: BTreeSet<String>,
-    /// What the engine said when it made the container.
+    /// The engine's warnings from creating the container.
     pub warnings: Vec<String>,
-    /// What clients have changed since the request, for the agent that makes the next instance.
+    /// Client updates since the original request, for the agent that creates the next instance.
     pub changes: Value,
-    /// Whether it is ready for requests.
+    /// Whether the container is ready for requests.
     pub health: Health,
-    /// That of its last run.
+    /// The exit code of the last run.
     pub exit_code: i64,
-    /// Where its anonymous volumes are mounted.
+    /// The mount points of the container's anonymous volumes.
     pub anonymous_volumes: Vec<String>,
 }
 
@@ -213,14 +216,14 @@ pub struct ContainerStatus {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Health {
-    /// It has no health check, or does not run.
+    /// The container has no health check or is not running.
     #[default]
     Unchecked,
-    /// It is about to start, or its check has no result yet.
+    /// The container is about to start, or its health check has no result yet.
     Starting,
-    /// Its check passes.
+    /// The health check passes.
     Healthy,
-    /// Its check fails, or it has exited and waits for a restart.
+    /// The health check fails, or the container has exited and is awaiting a restart.
     Unhealthy,
 }
 
@@ -235,25 +238,25 @@ pub struct Handover {
 /// Files that Compose has copied into a container before its first start: inline configs and secrets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Upload {
-    /// The query of the request, which has the path.
+    /// The query string of the upload request, which contains the destination path.
     pub query: String,
     /// The archive, in base64.
     pub archive: String,
 }
 
-/// The status of a host as the store has it.
+/// A host's status as saved in the store.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct StoredStatus {
-    /// What the host has.
+    /// The status reported by the host.
     #[serde(flatten)]
     pub host: HostStatus,
-    /// The short ids of its containers that the cluster has placed. Their own documents are newer than the status.
+    /// The short ids of the host's placed containers. Their own documents are more recent than this status.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub placed: BTreeSet<String>,
 }
 
 impl StoredStatus {
-    /// The form of an id in [`Self::placed`].
+    /// Shortens an id to the form used in [`Self::placed`].
     #[must_use]
     pub fn short_id(id: &str) -> &str {
         id.get(..12).unwrap_or(id)
@@ -268,90 +271,90 @@ impl std::ops::Deref for StoredStatus {
     }
 }
 
-/// What does not work on a host.
+/// Failures reported by a host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HostFaults {
-    /// Why it could not fetch an image, by the image's id.
+    /// Image fetch errors, by image id.
     pub images: BTreeMap<String, String>,
-    /// Hosts that have a lease, and that it cannot connect to.
+    /// Hosts that hold a lease but that this host cannot connect to.
     pub unreachable: BTreeSet<String>,
-    /// Placed containers whose ids containers of its own socket have: it kept those when it left the cluster.
+    /// Ids of placed containers that collide with local containers, which the host kept when it left the cluster.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub strays: BTreeSet<String>,
-    /// Its store has failed to become a member, so other gateways come first.
+    /// The host's store failed to become a member, so other gateways are preferred for promotion.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_failed_as_member: bool,
 }
 
-/// Whether a container runs.
+/// A container's run state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RunState {
-    /// It was not started yet.
+    /// The container has not been started yet.
     #[default]
     Created,
-    /// It runs, or is about to be started again.
+    /// The container is running or about to restart.
     Running,
-    /// It has ended, and takes nothing of its host.
+    /// The container has exited and reserves no host resources.
     Ended,
 }
 
-/// Why a host could not make or start a container.
+/// A host's failure to create or start a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
-    /// The index of the place that this is about.
+    /// The store index of the placement that failed.
     #[serde(rename = "place")]
     pub placement: u64,
-    /// The status of HTTP; below 500 every host would say the same.
+    /// The HTTP status. Below 500, every host would return the same error.
     pub status: u16,
-    /// The engine's words.
+    /// The engine's error message.
     pub message: String,
-    /// The host would create the container if asked again, and only expects that it cannot start.
+    /// The host only predicts that the container cannot start, and would create it if asked again.
     #[serde(default)]
     pub is_soft: bool,
 }
 
-/// A host has to remove its instance of a container.
+/// Instructs a host to remove its instance of a container.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Eviction {
-    /// An instance of a later generation stays.
+    /// The generation to evict; an instance of a later generation is kept.
     pub generation: u64,
-    /// The store had not heard that the container was made. An instance that a client has started stays then, and is claimed back:
-    /// the store has gone back to a backup.
+    /// The store had no record of the container's creation. If a client has started the instance, the store
+    /// must have been restored from a backup, so the instance is kept and reclaimed.
     #[serde(default)]
     pub is_unmade: bool,
     /// A client has asked to remove the container's anonymous volumes too (`rm -v`).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub with_volumes: bool,
-    /// Another host has taken the container over, and with it its networks.
+    /// Another host has taken over the container and its networks.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_moved: bool,
 }
 
-/// An operator wants a container on another host.
+/// An operator's request to move a container to another host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MoveOrder {
-    /// That host's id.
+    /// The target host's id.
     pub to: String,
 }
 
-/// Why a request came to nothing.
+/// Why a create request was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rejection {
-    /// The name that it asked for.
+    /// The requested container name.
     pub name: String,
-    /// The status of HTTP for the client.
+    /// The HTTP status to return to the client.
     pub status: u16,
-    /// The words for the client.
+    /// The error message to return to the client.
     pub message: String,
 }
 
-/// The process that schedules.
+/// Identifies the process that is the active scheduler.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SchedulerRole {
-    /// Its host.
+    /// The scheduler's host.
     pub host: String,
-    /// The value of that host's lease, which is another one after each start.
+    /// The value of that host's lease, which changes on every restart.
     pub lease: String,
 }

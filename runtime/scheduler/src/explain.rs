@@ -10,7 +10,7 @@ use crate::ledger::ResourceLedger;
 use crate::networks;
 use crate::state::{Container, ContainerState, State};
 
-/// All containers of the cluster.
+/// Explains the placement of every container in the cluster.
 #[must_use]
 pub fn explain(state: &State) -> Vec<PlacementRow> {
     let mut fail_over: BTreeMap<&str, String> = BTreeMap::new();
@@ -69,7 +69,7 @@ pub fn explain_rejection(state: &State, name: &str) -> Option<PlacementRow> {
     })
 }
 
-/// Whether the scheduler has looked at a container since the settings of its host last changed.
+/// Whether the scheduler has evaluated the container since its host's settings last changed.
 fn is_plan_current(state: &State, container: &Container) -> bool {
     // An older scheduler does not write an unchanged plan again.
     let settings = container
@@ -85,7 +85,7 @@ fn is_arriving(state: &State, container: &Container) -> bool {
     container.is_starting_after_move() && container.host().is_some_and(|host| !state.is_lost(host))
 }
 
-/// What keeps a container that has moved from serving requests.
+/// Describes why a moved container is not serving requests yet.
 fn progress(state: &State, container: &Container) -> Option<String> {
     let host = state.host_name(container.host()?);
     if container.is_settled() && is_arriving(state, container) {
@@ -152,7 +152,7 @@ fn describe_failover<'a>(ledger: &ResourceLedger<'a>, group: &Group<'a>) -> Stri
     }
 }
 
-/// The host that would take a group. The stand-by may have filled up since it was chosen.
+/// The host that a group would fail over to. The standby may have run out of capacity since it was chosen.
 fn failover_host<'a>(
     ledger: &ResourceLedger<'a>,
     group: &Group<'a>,

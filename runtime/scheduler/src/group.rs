@@ -1,11 +1,12 @@
-//! Containers that share a bridge network, a link, volumes or a namespace are one group: they are on one host, and move together.
+//! Containers that share a bridge network, link, volume or namespace form a group: they run on one host and
+//! move together.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::documents::{ContainerStatus, LocalResource, Placement, Request, ReschedulePolicy, RunState};
 use crate::state::{Container, State, Stored};
 
-/// A container that has a place and was made once.
+/// A container that has a placement and has been created at least once.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct GroupMember<'a> {
     pub(crate) id: &'a str,
@@ -30,7 +31,7 @@ impl<'a> GroupMember<'a> {
         self.observed.run_state == RunState::Running
     }
 
-    /// Another host starts it when its own is lost.
+    /// Whether the container is restarted on another host when its host is lost.
     pub(crate) fn fails_over(&self) -> bool {
         if !self.container.is_settled() {
             return self.container.plan.as_ref().is_some_and(|plan| plan.starts);
@@ -38,19 +39,20 @@ impl<'a> GroupMember<'a> {
         self.is_running() && (self.observed.restarts || self.request.reschedule == ReschedulePolicy::Always)
     }
 
-    /// Another host starts it when an operator moves it. A `--rm` container belongs to the client that waits for it.
+    /// Whether a planned move starts the container on the new host. A `--rm` container is excluded, because a
+    /// client is waiting for it.
     pub(crate) fn starts_after_handover(&self) -> bool {
         self.fails_over() || self.container.is_settled() && self.is_running() && !self.observed.is_temporary
     }
 
-    /// What keeps it on its host.
+    /// The reason why the container is pinned to its host, if any.
     fn pin_reason(&self) -> Option<&'a str> {
         let never = (self.request.reschedule == ReschedulePolicy::Never).then_some("reschedule:no");
         self.observed.requirements.bound.as_deref().or(never)
     }
 }
 
-/// Containers that stay together, the oldest first.
+/// Containers that must be colocated, oldest first.
 #[derive(Debug, Clone)]
 pub(crate) struct Group<'a> {
     pub(crate) members: Vec<GroupMember<'a>>,
@@ -62,14 +64,14 @@ impl<'a> Group<'a> {
         self.members[0]
     }
 
-    /// Its host. A large group moves in several transactions: then the last move counts.
+    /// The group's host. A large group moves in several transactions, in which case the latest placement wins.
     pub(crate) fn current_host(&self) -> &'a str {
         let order = |member: &&GroupMember<'a>| (member.pin_reason().is_some(), member.placement.index);
         let last = self.members.iter().max_by_key(order).copied();
         &last.unwrap_or(self.first()).placement.value.host
     }
 
-    /// What keeps it on its host.
+    /// The reason why the group is pinned to its host, if any.
     pub(crate) fn pin_reason(&self) -> Option<String> {
         let (member, bound) = self
             .members
@@ -89,14 +91,14 @@ impl<'a> Group<'a> {
             .find(|member| member.is_running() && member.observed.is_temporary)
     }
 
-    /// Its host has made all of them.
+    /// Whether the group's host has created all members.
     pub(crate) fn is_settled(&self) -> bool {
         let home = self.current_host();
         let mut members = self.members.iter();
         members.all(|member| member.container.is_settled() && member.placement.host == home)
     }
 
-    /// Its records come from a backup, and its host is lost and has not corrected them.
+    /// Whether the group's records come from a backup and its host, now lost, has not confirmed them.
     pub(crate) fn awaits_restore_confirmation(&self, state: &State) -> bool {
         self.members
             .iter()
@@ -107,7 +109,7 @@ impl<'a> Group<'a> {
         self.members.iter().any(GroupMember::fails_over)
     }
 
-    /// The members that a fail-over starts: those that fail over, and the running ones that they name, directly or not.
+    /// The members started by a failover: those that fail over themselves, plus their running transitive dependencies.
     pub(crate) fn started_by_fail_over(&self) -> BTreeSet<&'a str> {
         let mut pending: Vec<&GroupMember<'a>> =
             self.members.iter().filter(|member| member.fails_over()).collect();
@@ -128,7 +130,7 @@ impl<'a> Group<'a> {
     }
 }
 
-/// All groups of these containers, the oldest first.
+/// Partitions containers into groups, oldest first.
 pub(crate) fn groups<'a>(containers: impl Iterator<Item = (&'a String, &'a Container)>) -> Vec<Group<'a>> {
     let mut members: Vec<GroupMember<'a>> = containers
         .filter_map(|(id, container)| GroupMember::of(id, container))
@@ -138,7 +140,7 @@ pub(crate) fn groups<'a>(containers: impl Iterator<Item = (&'a String, &'a Conta
         .iter()
         .flat_map(|member| &member.observed.requirements.ties);
     let referenced: BTreeSet<&str> = referenced.filter_map(LocalResource::container).collect();
-    // Each member points to an older one of its group, and the oldest to itself.
+    // Union-find: each member points to an older member of its group, and the oldest points to itself.
     let mut parents: Vec<usize> = (0..members.len()).collect();
     let mut first_with: BTreeMap<&str, usize> = BTreeMap::new();
     for (index, member) in members.iter().enumerate() {
@@ -174,7 +176,7 @@ fn find_root(parents: &mut [usize], mut index: usize) -> usize {
     index
 }
 
-/// The containers of a host that no other host can have: they need not ask the cluster before they start after a reboot.
+/// The containers pinned to a host. After a reboot they may start without consulting the cluster.
 #[must_use]
 pub fn pinned_containers_on<'a>(state: &'a State, host: &str) -> BTreeSet<&'a str> {
     let on_host = state
@@ -190,7 +192,7 @@ pub fn pinned_containers_on<'a>(state: &'a State, host: &str) -> BTreeSet<&'a st
         .collect()
 }
 
-/// The containers of a host that a fail-over starts only because others name them.
+/// A host's containers that a failover starts only because other containers depend on them.
 #[must_use]
 pub fn dependencies_on<'a>(state: &'a State, host: &str) -> BTreeSet<&'a str> {
     let on_host = state

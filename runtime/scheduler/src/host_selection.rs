@@ -1,4 +1,4 @@
-//! Which host gets some containers: filters exclude hosts and say why, preferences narrow the rest, the strategy picks one.
+//! Host selection: filters exclude hosts and record why, preferences narrow the rest, and the strategy picks one.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -11,15 +11,15 @@ use crate::ledger::{HostUsage, ResourceLedger, accounted_hosts, reserved_resourc
 use crate::rule::Rule;
 use crate::state::{Container, State};
 
-/// Hosts that one reason names; the others are counted.
+/// Maximum number of hosts listed by name in a reason; the rest are only counted.
 const MAX_LISTED_NAMES: usize = 8;
 
-/// What a host has to be, or should be.
+/// A hard filter or soft preference applied to a host.
 #[derive(Debug, Clone)]
 pub(crate) enum HostCheck<'a> {
-    /// One of these, for this reason.
+    /// The host must be in the list. The string describes the condition.
     OneOf(String, Vec<&'a str>),
-    /// None of these.
+    /// The host must not be in the list.
     NoneOf(String, Vec<&'a str>),
     Ready,
     Active,
@@ -35,28 +35,28 @@ pub(crate) enum HostCheck<'a> {
     Images,
 }
 
-/// Containers that look for one host.
+/// Containers that must be placed together on one host.
 #[derive(Debug)]
 pub(crate) struct PlacementQuery<'a> {
     members: Vec<(&'a str, &'a Container, &'a Request)>,
-    /// Containers whose room they may have: themselves, and those that they succeed.
+    /// Containers whose reserved resources count as free: the members and the containers they replace.
     replaced: Vec<&'a Container>,
-    /// Conditions that come before those of the requests.
+    /// Filters applied before the requests' own constraints.
     pub(crate) filters: Vec<HostCheck<'a>>,
-    /// Preferences that come after the soft rules of the requests, the strongest first.
+    /// Preferences applied after the requests' soft rules, highest priority first.
     pub(crate) preferences: Vec<HostCheck<'a>>,
-    /// The host only keeps their images ready.
+    /// Whether this selects a standby host, which only prefetches the images.
     pub(crate) is_standby: bool,
 }
 
-/// The outcome.
+/// The result of host selection.
 #[derive(Debug)]
 pub(crate) struct HostSelection<'a> {
-    /// The id of the host; none if none fits.
+    /// The selected host's id; `None` if no host fits.
     pub(crate) host: Option<&'a str>,
-    /// Each condition that took hosts out, with their names.
+    /// Each condition that excluded hosts, with the names of those hosts.
     pub(crate) reasons: Vec<String>,
-    /// A host was taken out for something that a removal just now may have changed.
+    /// A host was excluded by a condition that a very recent container removal may have changed.
     pub(crate) may_change: bool,
 }
 
@@ -107,7 +107,7 @@ impl<'a> PlacementQuery<'a> {
         })
     }
 
-    /// Hosts that the client's host can reach come first, and then those that all can reach.
+    /// Prefers hosts reachable from the client's host, then hosts reachable from all hosts.
     pub(crate) fn reachability_preferences(&self, state: &'a State) -> [HostCheck<'a>; 2] {
         [true, false].map(|client_host_only| {
             let counts = |host: &str| {
@@ -157,7 +157,7 @@ impl<'a> PlacementQuery<'a> {
         checks
     }
 
-    /// The replaced containers that count on a host.
+    /// The replaced containers whose resources are accounted to this host.
     fn replaced_on(&self, account: &HostUsage<'_>) -> impl Iterator<Item = &'a Container> {
         let is_there = |item: &&Container| accounted_hosts(item).any(|host| host == account.host.id);
         self.replaced.iter().copied().filter(is_there)
@@ -232,7 +232,7 @@ impl<'a> PlacementQuery<'a> {
             .iter()
             .copied()
             .filter(|(id, _)| !is_member(id));
-        // Members of a group are beside each other wherever they go.
+        // Members of a group are always colocated, so they can satisfy each other's affinities.
         let include_members = !rule.is_negated() && self.members.len() > 1;
         let members = self
             .members
@@ -261,7 +261,7 @@ impl<'a> PlacementQuery<'a> {
         rule.is_satisfied_by(placed.chain(local))
     }
 
-    /// The smaller, the better.
+    /// A host's sort key under the strategy; lower is better.
     fn rank(&self, strategy: Strategy, account: &HostUsage<'a>) -> impl Ord + use<'a> {
         let replicas = self
             .requests()
@@ -327,7 +327,7 @@ impl<'a> PlacementQuery<'a> {
 }
 
 impl<'a> HostCheck<'a> {
-    /// Excludes the hosts that have failed to fetch an image of a group, after the index `since` of the store.
+    /// Excludes hosts that failed to fetch one of the group's images after store index `since`.
     pub(crate) fn can_fetch(state: &'a State, group: &Group<'_>, since: u64) -> Self {
         let failures = state
             .faults
@@ -350,7 +350,7 @@ impl<'a> HostCheck<'a> {
         )
     }
 
-    /// Excludes the hosts that have a container of their own with the id of a member.
+    /// Excludes hosts that have an unmanaged local container with the same id as a group member.
     pub(crate) fn has_no_stray(state: &'a State, group: &Group<'_>) -> Self {
         let hosts = state.faults.iter().filter(|(_, faults)| {
             group
@@ -366,7 +366,8 @@ impl<'a> HostCheck<'a> {
         matches!(self, Self::NoneOf(_, hosts) if hosts.contains(&host))
     }
 
-    /// Hosts report removals, images and their own containers a moment late.
+    /// Whether the check may be using stale data: hosts report removals, images and local containers with a
+    /// short delay.
     fn may_change(&self) -> bool {
         matches!(
             self,
@@ -409,7 +410,7 @@ pub fn meets_constraints(state: &State, host: &str, request: &Request) -> bool {
     })
 }
 
-/// Swarm mode's spellings count, too.
+/// Evaluates a constraint on a host. Also accepts Swarm mode's `node.labels.` and `engine.labels.` prefixes.
 fn satisfies_constraint(rule: &Rule, account: &HostUsage<'_>) -> bool {
     let (key, host) = (rule.key(), account.host);
     if rule.is_node_key() {
@@ -421,7 +422,7 @@ fn satisfies_constraint(rule: &Rule, account: &HostUsage<'_>) -> bool {
     rule.is_satisfied_by(account.label(label.unwrap_or(key)).into_iter())
 }
 
-/// What an affinity may call an image: its id, its names, and those without their tags.
+/// The strings that an image affinity can match: the image id, and its names with and without tags.
 fn image_references<'a>(id: &'a str, names: &'a [String]) -> impl Iterator<Item = &'a str> {
     let digits = id.trim_start_matches("sha256:");
     let repositories = names.iter().filter_map(|name| Some(name.rsplit_once(':')?.0));
@@ -431,7 +432,7 @@ fn image_references<'a>(id: &'a str, names: &'a [String]) -> impl Iterator<Item 
         .chain(repositories)
 }
 
-/// What an affinity compares of a container: its ids and its name, or the value of a label.
+/// The strings that a container affinity can match: full id, short id and name, or else a label value.
 fn container_references<'a>(
     match_by_name: bool,
     id: &'a str,

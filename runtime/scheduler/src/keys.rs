@@ -1,26 +1,26 @@
-//! Where the documents stand, below [`DIRECTORY`].
+//! The store keys of the cluster's documents, under [`DIRECTORY`].
 //!
-//! | key | holds | written by |
+//! | key | content | written by |
 //! |---|---|---|
-//! | `hosts/HOST`, `leases/HOST`, `status/HOST` | what a host is, that it is there, what it has | its agent |
-//! | `registrations/HOST` | the key of the lease on which its services hang | its announcer |
-//! | `restored/HOST` | that its records come from a backup, until it has corrected them | `berth restore`; its agent deletes it |
-//! | `settings/HOST`, `strategy` | what an operator has said | any host |
+//! | `hosts/HOST`, `leases/HOST`, `status/HOST` | a host's description, liveness lease and status | its agent |
+//! | `registrations/HOST` | the key of the lease that the host's registrations are attached to | its announcer |
+//! | `restored/HOST` | marks the host's records as restored from a backup and unconfirmed | `berth restore`; the agent deletes it |
+//! | `settings/HOST`, `strategy` | operator settings | any host |
 //! | `membership` | the host that joined last; a condition for writes that depend on the list of hosts | the host that admits it |
-//! | `scheduler` | which host schedules; its index is the term | that host |
-//! | `containers/ID/request`, `order` | what a client asked for; where `rebalance` wants it | the host that was asked |
-//! | `containers/ID/place`, `plan` | its host; why, and what it waits for | the scheduler |
-//! | `containers/ID/report`, `failure` | which host has the instance, and how that is; why it could not be made | the agent of its place |
+//! | `scheduler` | the active scheduler's host; the key's index is the term | that host |
+//! | `containers/ID/request`, `order` | the client's create request; the target of a `rebalance` move | the host that received the request |
+//! | `containers/ID/place`, `plan` | the assigned host; the reasons for it, and why the container is pending | the scheduler |
+//! | `containers/ID/report`, `failure` | the instance's host and status; why creation failed | the assigned host's agent |
 //! | `containers/ID/handover` | the progress of a planned move | the agents of both hosts |
-//! | `containers/ID/uploads` | files that Compose copied in before the first start | the host that was asked |
-//! | `faults/HOST` | images that it cannot fetch, and hosts that it cannot reach | that host |
-//! | `evictions/HOST.ID` | an instance that has to go | the scheduler, or the agent that replaces the instance |
-//! | `refusals/ID` | why no host got a request, for an hour | the scheduler |
-//! | `machines/NAME` | how `berth machine` has set a host up | the host that was asked |
-//! | `authority/certificate` | that of the cluster's authority | a host with a member |
-//! | `authority/next` | the certificate that is replacing it | the host that was asked |
-//! | `removed/HOST` | that members refuse its certificate | the host that removes it |
-//! | `names/NAME` | a name that a `rename` is about to give | the host that was asked |
+//! | `containers/ID/uploads` | files that Compose copied in before the first start | the host that received the request |
+//! | `faults/HOST` | images that the host cannot fetch, and hosts that it cannot reach | that host |
+//! | `evictions/HOST.ID` | an instance that must be removed | the scheduler, or the agent that replaces the instance |
+//! | `refusals/ID` | why a request could not be placed; kept for an hour | the scheduler |
+//! | `machines/NAME` | how `berth machine` provisioned a host | the host that received the request |
+//! | `authority/certificate` | the cluster's CA certificate | a host that runs a store member |
+//! | `authority/next` | the new CA certificate during a rotation | the host that received the request |
+//! | `removed/HOST` | makes members reject the host's certificate | the host that removes it |
+//! | `names/NAME` | a container name reserved by a `rename` in progress | the host that received the request |
 
 use berth_wire::cluster::DIRECTORY;
 
@@ -30,7 +30,7 @@ pub fn of(kind: &str, id: &str) -> String {
     format!("{DIRECTORY}/{kind}/{id}")
 }
 
-/// The key that says which host schedules.
+/// The key that identifies the active scheduler.
 #[must_use]
 pub fn scheduler() -> String {
     format!("{DIRECTORY}/scheduler")
@@ -42,13 +42,13 @@ pub fn membership() -> String {
     format!("{DIRECTORY}/membership")
 }
 
-/// The key that exists while the cluster's authority is being replaced.
+/// The key that exists during a rotation of the cluster CA.
 #[must_use]
 pub fn next_ca() -> String {
     of("authority", "next")
 }
 
-/// The key with the strategy.
+/// The key of the placement strategy.
 #[must_use]
 pub fn strategy() -> String {
     format!("{DIRECTORY}/strategy")
@@ -60,7 +60,7 @@ pub fn container(id: &str, document: &str) -> String {
     format!("{DIRECTORY}/containers/{id}/{document}")
 }
 
-/// The key that tells a host to remove its instance of a container.
+/// The key that instructs a host to remove its instance of a container.
 #[must_use]
 pub fn eviction(host: &str, id: &str) -> String {
     format!("{DIRECTORY}/evictions/{host}.{id}")

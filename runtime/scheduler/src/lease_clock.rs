@@ -1,7 +1,8 @@
-//! Until when a host may run the containers that must never run twice.
+//! Fencing deadlines for containers that must never run on two hosts at once.
 //!
-//! Another host starts such a container only when this host has removed its instance, or has lost its lease. So an instance may run while the
-//! lease is certain to last, if the state has had the container here since the lease was last in doubt.
+//! Another host starts such a container only after this host has removed its instance or lost its lease. So
+//! an instance may run while the lease is guaranteed valid, provided the cluster state has shown the
+//! container on this host since the lease last may have expired.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,36 +11,38 @@ use crate::documents::Request;
 use crate::reconcile::{Agent, may_run};
 use crate::state::State;
 
-/// The label that asks for it, with the value `true`.
+/// The label that enables at-most-one-instance fencing when set to `true`.
 pub const SINGLE_LABEL: &str = "berth.single";
 
-/// How long before the earliest end of the lease an instance is killed: clocks differ in their speed, and a kill takes time.
+/// How long before the earliest possible lease expiry an instance is killed, to allow for clock drift and the
+/// time a kill takes.
 const FENCING_MARGIN: Duration = Duration::from_secs(1);
 
 impl Request {
-    /// Whether two copies of the container must never run at once.
+    /// Whether two instances of the container must never run at once.
     #[must_use]
     pub fn is_single(&self) -> bool {
         self.create["Labels"][SINGLE_LABEL] == "true"
     }
 }
 
-/// A write to the host's lease that is under way.
+/// An in-flight write to the host's lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaseWrite {
     sent_at: Duration,
-    /// It has to reach the host's own state, which a mere refresh does not.
+    /// Whether the write must show up in the host's cached cluster state, which a plain TTL refresh does not.
     pub is_visible: bool,
 }
 
-/// What a process knows of its lease. All times are those of one clock of its host that never stands still.
+/// Tracks how long this process's lease is guaranteed valid. All times come from one local clock that never pauses.
 #[derive(Debug, Default)]
 pub struct LeaseClock {
-    /// The lease is certain to last until then.
+    /// The lease is guaranteed valid until this time.
     valid_until: Duration,
-    /// The index of the write since which it has lasted; none once the state has reached that.
+    /// The index of the write since which the lease has been continuously valid; `None` once the cached state
+    /// has reached it.
     awaited_index: Option<u64>,
-    /// The containers that the state has had here since, with their generations.
+    /// The containers, with generations, that the state has shown on this host since the lease was reacquired.
     held: BTreeSet<(String, u64)>,
 }
 
@@ -48,7 +51,7 @@ impl LeaseClock {
         self.awaited_index = self.awaited_index.filter(|index| state.index < *index);
     }
 
-    /// The host is about to take or renew its lease.
+    /// Call before sending a write that acquires or renews the lease.
     pub fn start_write(&mut self, state: &State, now: Duration) -> LeaseWrite {
         self.observe(state);
         LeaseWrite {
@@ -57,39 +60,40 @@ impl LeaseClock {
         }
     }
 
-    /// The store has applied that write at `index`, for at least the time `lease`.
+    /// Records that the store applied the lease write at `index`, with a TTL of at least `lease`.
     pub fn confirm(&mut self, write: LeaseWrite, lease: Duration, index: u64, now: Duration) {
         if now >= self.valid_until {
-            // The lease may have ended meanwhile, and a late write may have brought it back.
+            // The lease may have expired in the meantime and been recreated by a delayed write.
             if !write.is_visible {
                 return;
             }
             self.awaited_index = Some(index);
             self.held.clear();
         }
-        // A restored backup takes the index back.
+        // Restoring a backup can move the index backwards.
         self.awaited_index = self.awaited_index.map(|awaited| awaited.min(index));
         self.valid_until = self
             .valid_until
             .max(write.sent_at + lease.saturating_sub(FENCING_MARGIN));
     }
 
-    /// The store does not have the lease.
+    /// Records that the lease no longer exists in the store.
     pub fn mark_lost(&mut self) {
         self.valid_until = Duration::ZERO;
     }
 
-    /// Whether the lease is certain to last now, and the state has everything that happened before it was last in doubt.
+    /// Whether the lease is guaranteed valid now, and the cached state has caught up to the lease's last reacquisition.
     pub fn is_guaranteed_valid(&mut self, state: &State, now: Duration) -> bool {
         self.observe(state);
         self.awaited_index.is_none() && now < self.valid_until
     }
 
-    /// When an instance has to have been killed, as far as is known now; zero if it may not start. An earlier result stays valid.
+    /// The current fencing deadline, by which the instance must be killed; zero if it may not start. Earlier
+    /// results stay valid.
     pub fn deadline(&mut self, state: &State, agent: Agent<'_>, id: &str, generation: u64) -> Duration {
         self.observe(state);
         let instance = (id.to_owned(), generation);
-        // One that is handed over has its time to stop: the next host waits for that.
+        // An instance being handed over keeps its deadline so that it can stop gracefully; the new host waits for it.
         if self.held.contains(&instance)
             || self.awaited_index.is_none() && may_run(state, agent, id, generation)
         {
@@ -99,12 +103,12 @@ impl LeaseClock {
         Duration::ZERO
     }
 
-    /// A planned move has stopped a container: it starts here again only if it is placed back.
+    /// Records that a planned move stopped a container. It may restart here only if it is placed here again.
     pub fn release(&mut self, id: &str) {
         self.retain(|held| held != id);
     }
 
-    /// Forgets the containers that the host does not have any more.
+    /// Drops the entries of containers that no longer exist on this host.
     pub fn retain(&mut self, exists: impl Fn(&str) -> bool) {
         self.held.retain(|(id, _)| exists(id));
     }
@@ -146,7 +150,7 @@ mod tests {
         assert_eq!(
             renew(&state, 103, 105, 4),
             (false, 111),
-            "it counts from the question"
+            "the TTL counts from when the request was sent"
         );
         assert_eq!(
             renew(&state, 110, 112, 5),

@@ -1,5 +1,5 @@
-//! What each host has given away: to the containers of its own socket, to those that the cluster has placed there, and to those
-//! that the present round is about to place.
+//! Resource accounting per host, covering local containers, placed containers, and placements pending in the
+//! current round.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +8,10 @@ use berth_wire::cluster::{Availability, HostDocument, HostSettings, HostStatus, 
 use crate::documents::RunState;
 use crate::state::{Container, State};
 
-/// Billionths in a processor.
+/// Nano-CPUs per CPU.
 const NANO_CPUS_PER_CPU: u64 = 1_000_000_000;
 
-/// One host.
+/// The resources reserved on one host.
 #[derive(Debug)]
 pub(crate) struct HostUsage<'a> {
     pub(crate) host: &'a HostDocument,
@@ -20,19 +20,19 @@ pub(crate) struct HostUsage<'a> {
     pub(crate) is_ready: bool,
     pub(crate) memory: u64,
     pub(crate) nano_cpus: u64,
-    /// How many containers have each port.
+    /// The number of containers that hold each port.
     pub(crate) ports: BTreeMap<&'a str, usize>,
-    /// The cluster's containers, also those that have ended.
+    /// The containers placed on this host, including exited ones.
     pub(crate) containers: Vec<(&'a str, &'a Container)>,
-    /// Containers that take something of it.
+    /// The number of containers that reserve resources on this host.
     pub(crate) count: usize,
-    /// How many of them each service has.
+    /// The number of active replicas on this host, by service.
     pub(crate) replicas: BTreeMap<&'a str, usize>,
-    /// Containers for which it is the stand-by.
+    /// The number of containers for which this host is the standby.
     pub(crate) standby_count: usize,
 }
 
-/// What a container takes while it has not ended: its reservations, and all of its ports.
+/// A container's reservations and all its host ports; `None` if it has exited.
 pub(crate) fn reserved_resources(container: &Container) -> Option<(&Reserved, impl Iterator<Item = &str>)> {
     let requirements = container
         .requirements()
@@ -45,7 +45,8 @@ pub(crate) fn reserved_resources(container: &Container) -> Option<(&Reserved, im
     Some((&requirements.reserved, ports.map(String::as_str)))
 }
 
-/// The hosts on which a container counts: that of its place, and that of an instance which may still run.
+/// The hosts that a container is accounted to: its assigned host, and the host of an instance that may still
+/// be running.
 pub(crate) fn accounted_hosts(container: &Container) -> impl Iterator<Item = &str> {
     let instance = container
         .report
@@ -107,7 +108,7 @@ impl<'a> HostUsage<'a> {
         u64::from(self.host.cpus) * NANO_CPUS_PER_CPU
     }
 
-    /// Its reserved share of memory and that of processors, added, in millionths.
+    /// The sum of the reserved fractions of memory and CPU, in parts per million.
     pub(crate) fn utilization(&self) -> u128 {
         let share = |part: u64, total: u64| u128::from(part) * 1_000_000 / u128::from(total.max(1));
         share(self.memory, self.host.memory) + share(self.nano_cpus, self.total_nano_cpus())
@@ -118,7 +119,7 @@ impl<'a> HostUsage<'a> {
             .is_some_and(|status| status.inventory.images.contains_key(id))
     }
 
-    /// The value of a label, or of a fact, in whichever case its name is written.
+    /// Looks up a host label or built-in attribute, ignoring the case of its name.
     pub(crate) fn label(&self, name: &str) -> Option<&'a str> {
         let operator_labels = self.settings.into_iter().flat_map(|settings| &settings.labels);
         let mut all = operator_labels.chain(&self.host.labels).chain(&self.host.facts);
@@ -127,12 +128,12 @@ impl<'a> HostUsage<'a> {
     }
 }
 
-/// All hosts, in the order of their ids.
+/// The resource usage of all hosts, sorted by host id.
 #[derive(Debug)]
 pub(crate) struct ResourceLedger<'a> {
     pub(crate) state: &'a State,
     pub(crate) accounts: Vec<HostUsage<'a>>,
-    /// The cluster's containers by the copy of a compose service that they are.
+    /// The cluster's containers, by Compose replica slot.
     pub(crate) slots: BTreeMap<&'a str, Vec<&'a Container>>,
 }
 
@@ -195,7 +196,7 @@ impl<'a> ResourceLedger<'a> {
     }
 }
 
-/// Bytes of memory and billionths of processors that containers have reserved, by the id of their host.
+/// Reserved memory in bytes and nano-CPUs, by host id.
 #[must_use]
 pub fn reserved_by_host(state: &State) -> BTreeMap<&str, (u64, u64)> {
     let accounts = ResourceLedger::of(state).accounts.into_iter();

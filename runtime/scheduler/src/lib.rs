@@ -1,4 +1,4 @@
-//! Which host runs which container. Pure: the state of the store and the time come in, transactions go out.
+//! Schedules containers onto hosts. Does no I/O: it takes the store's state and the time, and returns transactions.
 //!
 //! ```text
 //!   client ──► request ──► scheduler ──► place ──► agent takes it ──► creates it ──► report ──► response
@@ -7,11 +7,12 @@
 //!                     a host is lost or drained
 //! ```
 //!
-//! Every write names what it relies on, and the store refuses it when that has changed. So a scheduler or an agent that is late,
-//! paused or doubled does no harm, and neither has to know whether it is still in charge.
+//! Every write carries its preconditions, and the store rejects it if they no longer hold. So a delayed,
+//! paused or duplicate scheduler or agent is harmless, and neither needs to know whether it is still the
+//! active one.
 //!
-//! An agent stops a container for an eviction that names it, and never because a key is missing. Stopping what the store does not
-//! list was the alternative: a restored backup would then end every container that is younger than the backup.
+//! An agent stops a container only on an explicit eviction, never because a key is missing. Otherwise,
+//! restoring a backup would stop every container created after the backup.
 #![forbid(unsafe_code)]
 
 mod documents;

@@ -1,4 +1,4 @@
-//! What a container's networks need of another host.
+//! The conditions that a container's networks impose on a new host.
 
 use serde_json::Value;
 
@@ -6,7 +6,7 @@ use crate::documents::LocalResource;
 use crate::group::Group;
 use crate::state::{Container, State};
 
-/// Whether the settings of a container's endpoint in a network name an address.
+/// Whether a container's network endpoint settings specify a static IP address.
 #[must_use]
 pub fn is_fixed_endpoint(endpoint: &Value) -> bool {
     let addresses = ["IPv4Address", "IPv6Address"].map(|family| endpoint["IPAMConfig"][family].as_str());
@@ -17,7 +17,7 @@ fn has_fixed_address(container: &Container, id: &str, name: &str) -> bool {
     if let Some(observed) = container.observed() {
         return is_fixed_endpoint(&observed.changes["endpoints"][name]);
     }
-    // A request may name a network by its id, whole or short.
+    // A request may refer to a network by its full or short id.
     container.request.as_ref().is_some_and(|request| {
         let endpoints = &request.create["NetworkingConfig"]["EndpointsConfig"];
         let references = [name, id, id.get(..12).unwrap_or(id)];
@@ -27,7 +27,7 @@ fn has_fixed_address(container: &Container, id: &str, name: &str) -> bool {
     })
 }
 
-/// Whether a container has a fixed address in a network, which then cannot get another subnet on another host.
+/// Whether any container has a static address in the network, which must then keep its subnet on another host.
 #[must_use]
 pub fn needs_subnet(state: &State, id: &str, name: &str) -> bool {
     let tie = LocalResource::Network(id.to_owned());
@@ -39,7 +39,7 @@ pub fn needs_subnet(state: &State, id: &str, name: &str) -> bool {
     })
 }
 
-/// The networks of a group, each with its id and its name.
+/// The id and name of each network that a group uses.
 fn networks_of<'a>(group: &Group<'a>) -> impl Iterator<Item = (&'a str, &'a str)> {
     let bodies = group
         .members
@@ -50,7 +50,7 @@ fn networks_of<'a>(group: &Group<'a>) -> impl Iterator<Item = (&'a str, &'a str)
         .filter_map(|(id, body)| Some((id.as_str(), body["Name"].as_str()?)))
 }
 
-/// The name of a network of a group that a host has given to another one.
+/// The name of one of the group's networks that `host` already uses for a different network.
 pub(crate) fn conflicting_name<'a>(state: &State, group: &Group<'a>, host: &str) -> Option<&'a str> {
     let reported = &state.status.get(host)?.inventory.networks;
     let is_taken = |(id, name): &(&str, &str)| {
@@ -61,7 +61,7 @@ pub(crate) fn conflicting_name<'a>(state: &State, group: &Group<'a>, host: &str)
     networks_of(group).find(is_taken).map(|(_, name)| name)
 }
 
-/// The name of a network in which a member of a group has a fixed address. Hosts do not report their subnets.
+/// The name of a network in which a group member has a static address. Hosts do not report their subnets.
 pub(crate) fn with_fixed_address<'a>(group: &Group<'a>) -> Option<&'a str> {
     let is_fixed = |(id, name): &(&str, &str)| {
         group

@@ -1,4 +1,4 @@
-//! Which moves would make the hosts more even. Nothing moves by this: an operator orders the moves one by one.
+//! Proposes moves that would balance the hosts. It moves nothing itself: an operator orders each move.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -10,8 +10,8 @@ use crate::host_selection::{HostCheck, PlacementQuery};
 use crate::ledger::{ResourceLedger, reserved_resources};
 use crate::state::State;
 
-/// Moves of groups that would fail over, each from a fuller host to one that has fewer containers afterwards than that had before.
-/// None under `binpack`, which wants hosts to be uneven.
+/// Proposes moves of groups that would fail over, such that each target ends up with fewer containers than
+/// the source had. Proposes none under `binpack`, which is unbalanced by design.
 #[must_use]
 pub fn rebalance(state: &State) -> Vec<MoveRow> {
     if state.strategy == Strategy::Binpack {
@@ -35,7 +35,7 @@ pub fn rebalance(state: &State) -> Vec<MoveRow> {
         }
     }
     let mut moves = Vec::new();
-    // The youngest group of the fullest host, until each group was looked at.
+    // Take the newest group of the most loaded host, until all groups have been considered.
     while let Some((&from, remaining)) = movable
         .iter_mut()
         .min_by_key(|(host, _)| Reverse(counts.get(*host)))
@@ -76,7 +76,7 @@ pub fn rebalance(state: &State) -> Vec<MoveRow> {
     moves
 }
 
-/// Nothing has to move, so a host that would do only in an emergency is no target.
+/// Selects a rebalance target. The move is optional, so last-resort hosts, such as unreachable ones, are excluded.
 fn select_target<'a>(
     ledger: &ResourceLedger<'a>,
     group: &Group<'a>,

@@ -1,10 +1,10 @@
-//! What the agent of a host does next about each container: it compares the state with what its engine has.
+//! Agent reconciliation: compares the cluster state with the local engine and decides the next step for each container.
 //!
 //! ```text
-//!   placed here ─► (a moved one: fetch the image) ─► take ─► make ─► report ─► (a moved one: start) ─► report each change
+//!   placed here ─► (if moved: fetch the image) ─► claim ─► create ─► report ─► (if moved: start) ─► report each change
 //!   in a planned move: see `handover`
-//!   evicted ─► remove ─► confirm             removed by a client ─► forget it in the store ─► drop the record
-//!   here, and unknown to the store (a backup was restored) ─► claim it back
+//!   evicted ─► remove ─► confirm             removed by a client ─► delete its keys in the store ─► drop the record
+//!   exists locally but not in the store (a backup was restored) ─► reclaim it
 //! ```
 
 mod handover;
@@ -24,21 +24,21 @@ use crate::ledger::reserved_resources;
 use crate::state::{Container, ContainerState, State};
 use crate::writes::{MAX_EVICTIONS, TransactionBuilder};
 
-/// A container that this host has made for the cluster. The host keeps a record of it on its disk.
+/// A container that this host created for the cluster. The host keeps a record of it on disk.
 #[derive(Debug, Clone)]
 pub struct Instance {
-    /// That of the place that it was made for.
+    /// The generation of the placement that the instance was created for.
     pub generation: u64,
-    /// What the client asked for.
+    /// The client's create request.
     pub request: Arc<Request>,
-    /// What Compose has copied into it.
+    /// Files that Compose copied into the container.
     pub uploads: Arc<Vec<Upload>>,
-    /// How it is now; none when a client has removed it.
+    /// The current status; `None` if a client has removed the container.
     pub observed: Option<ContainerStatus>,
-    /// The index of the placement of a planned move that has not taken effect. Until it is started, the instance needs no
-    /// eviction to be removed.
+    /// The placement index of a planned move that has not taken effect. Until it starts, such an instance can
+    /// be removed without an eviction.
     pub staged: Option<u64>,
-    /// The index of the placement of the last planned move that has begun to stop it.
+    /// The placement index of the last planned move that started stopping this instance.
     pub stopped_for: Option<u64>,
 }
 
@@ -48,10 +48,10 @@ impl Instance {
     }
 }
 
-/// What a host knows of itself.
+/// The agent's local view of its host.
 #[derive(Debug, Clone, Default)]
 pub struct LocalState {
-    /// By their ids.
+    /// Local instances, by container id.
     pub instances: BTreeMap<String, Instance>,
     /// The last step that failed for each container.
     pub failures: BTreeMap<String, Failure>,
@@ -72,10 +72,10 @@ impl LocalState {
         index.is_some() && self.completed.get(id) == index
     }
 
-    /// Whether an aborted move has stopped a container or is stopping it, and it has not started since. One that has ended by
-    /// itself stays so.
+    /// Whether an aborted move stopped the container, or is stopping it, and it has not restarted since. A
+    /// container that exited on its own stays stopped.
     fn is_interrupted(&self, id: &str, container: &Container) -> bool {
-        // The end of each aborted move writes a new report.
+        // Every aborted move finishes by writing a new report.
         let stopped_for = self.instances.get(id).and_then(|instance| instance.stopped_for);
         let is_stopped_by_move =
             container.is_old_stopped() || stopped_for > container.report.as_ref().map(|report| report.index);
@@ -96,44 +96,44 @@ impl LocalState {
     }
 }
 
-/// The next thing to do about a container. When `Fetch`, `Create` or `Start` fails, that goes into [`LocalState::failures`] with the
-/// index of the container's placement.
+/// The agent's next action for a container. A failed `Fetch`, `Create` or `Start` is recorded in
+/// [`LocalState::failures`] with the placement index.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ReconcileStep {
-    /// Send this to the store.
+    /// Send this transaction to the store.
     Write(Transaction),
-    /// Get the image for a container that moves here.
+    /// Fetch the image of a container that is moving here.
     Fetch,
-    /// Get the image for a container that may move here. A failure is tried again later.
+    /// Prefetch the image of a container that may move here. Failures are retried later.
     Prefetch(Image),
-    /// Write the record, get the image if need be, and create the container.
+    /// Write the local record, fetch the image if needed, and create the container.
     Create,
-    /// Start it.
+    /// Start the container.
     Start,
-    /// Set [`Instance::stopped_for`], stop it, and keep it.
+    /// Set [`Instance::stopped_for`] and stop the container without removing it.
     Stop,
-    /// Send this to the store once the container is not registered by this host.
+    /// Send this transaction once this host has deregistered the container.
     Release(Transaction),
-    /// After a restore: send this to the store once that knows this host's volumes.
+    /// After a restore: send this transaction once this host's volumes are reported to the store.
     Confirm(Transaction),
-    /// Put this into [`LocalState::failures`].
+    /// Record this failure in [`LocalState::failures`].
     Fail(Failure),
     /// Clear [`Instance::staged`].
     Adopt,
-    /// Stop and remove the container if it is there, and drop the record.
+    /// Stop and remove the container if it exists, and delete the local record.
     Remove,
 }
 
-/// The process of a host.
+/// Identifies the agent process of a host.
 #[derive(Debug, Clone, Copy)]
 pub struct Agent<'a> {
     /// The host's id.
     pub host: &'a str,
-    /// The value of its lease.
+    /// The value of the host's lease.
     pub lease: &'a str,
 }
 
-/// The cluster has given the container to another host, or removed it: this instance is not registered and not shown.
+/// Whether the cluster has moved or removed the container. A superseded instance is neither registered nor listed.
 #[must_use]
 pub fn is_superseded(state: &State, id: &str, instance: &Placement) -> bool {
     let placement = state
@@ -147,7 +147,8 @@ pub fn is_superseded(state: &State, id: &str, instance: &Placement) -> bool {
             .is_some_and(|placement| placement != instance && placement.generation >= instance.generation)
 }
 
-/// Whether an instance may start after a reboot: the state is as new as this process's lease, and has the container here.
+/// Whether an instance may start after a reboot: the cached state must include this process's lease and place
+/// the container here.
 #[must_use]
 pub fn may_run(state: &State, agent: Agent<'_>, id: &str, generation: u64) -> bool {
     let is_allowed = |container: &Container| {
@@ -159,7 +160,7 @@ pub fn may_run(state: &State, agent: Agent<'_>, id: &str, generation: u64) -> bo
 }
 
 impl Agent<'_> {
-    /// The state has this process's lease, and so everything that happened before it was taken.
+    /// Whether the cached state includes this process's lease, and therefore every write before the lease was acquired.
     #[must_use]
     pub fn is_current(&self, state: &State) -> bool {
         state
@@ -169,7 +170,7 @@ impl Agent<'_> {
             && state.hosts.contains_key(self.host)
     }
 
-    /// The next step for each container that needs one. The caller does one step for a container at a time.
+    /// The next step for each container that needs one. The caller runs at most one step per container at a time.
     #[must_use]
     pub fn reconcile(&self, state: &State, local: &LocalState) -> Vec<(String, ReconcileStep)> {
         let evicted = state
@@ -200,7 +201,7 @@ impl Agent<'_> {
             && self.is_current(state)
             && !steps.iter().any(is_correction)
         {
-            // The store has its containers as they are now. This step is about none of them.
+            // The store's records of this host's containers are now accurate. This step has no container id.
             let confirm = self.writes().delete(keys::of("restored", self.host)).build();
             steps.push((String::new(), ReconcileStep::Confirm(confirm)));
         }
@@ -280,7 +281,8 @@ impl Agent<'_> {
         })
     }
 
-    /// An instance without a report and without an eviction: a client has removed it, or the store has gone back to a backup.
+    /// Handles an instance with neither a report nor an eviction: a client removed it, or the store was
+    /// restored from a backup.
     fn unknown_instance(
         &self,
         state: &State,
@@ -292,7 +294,8 @@ impl Agent<'_> {
             return ReconcileStep::Remove;
         };
         let other = container.report.as_ref().map(|report| &report.placement);
-        // A later instance wins if it can stand in. One that was made for a restored request has no client to start it.
+        // A later generation wins if it can replace this one. An instance created from a restored request has
+        // no client to start it.
         let is_later =
             other.is_some_and(|other| other.generation > instance.generation && !state.is_lost(&other.host));
         let is_in_use = container.run_state() != RunState::Created || observed.run_state == RunState::Created;
@@ -315,7 +318,7 @@ impl Agent<'_> {
         writes
             .if_unchanged(id, container)
             .if_missing(keys::eviction(self.host, id));
-        // The evictions of the moves since the backup are lost, and a host that was away has not carried its own out.
+        // Evictions written after the backup are lost, and a host that was offline has not carried out its evictions.
         let mut evicted = BTreeMap::new();
         if let Some(earlier) = instance.generation.checked_sub(1).filter(|earlier| *earlier > 0) {
             evicted.extend(
@@ -355,14 +358,15 @@ impl Agent<'_> {
         if !instance.uploads.is_empty() {
             writes.set(keys::container(id, "uploads"), &*instance.uploads);
         }
-        // The request comes last: without it the scheduler leaves the container alone.
+        // Write the request last: the scheduler ignores a container that has no request.
         writes
             .set(keys::container(id, "report"), &report)
             .set(keys::container(id, "request"), &*instance.request);
         ReconcileStep::Write(writes.build())
     }
 
-    /// The container is not here: a client has removed it, or it has left since a backup.
+    /// Deletes the keys of a container that no longer exists here: a client removed it, or it moved away
+    /// after a backup.
     fn delete_records(
         &self,
         state: &State,
@@ -372,14 +376,15 @@ impl Agent<'_> {
     ) -> ReconcileStep {
         let mut writes = self.writes();
         writes.if_unchanged(id, container).evict_staged(id, container);
-        // Before this host has confirmed its containers, the client may have removed a copy that it knew to be replaced.
+        // Until this host confirms its containers after a restore, the client may only have removed an
+        // instance that it knew was superseded.
         if local.instances.contains_key(id) && !state.restored.contains_key(self.host) {
             writes.evict_on_restored_hosts(state, id, false);
         }
         ReconcileStep::Write(writes.delete_container(id).build())
     }
 
-    /// The write that reports a failure, unless the store has it.
+    /// The transaction that reports a failure, unless it is already in the store.
     fn report_failure(&self, id: &str, container: &Container, failure: &Failure) -> Option<Transaction> {
         let key = keys::container(id, "failure");
         container.failed().is_none().then(|| {
@@ -415,7 +420,7 @@ impl Agent<'_> {
             container.state(),
             instance.and_then(|instance| instance.observed.as_ref()),
         ) {
-            // The old instance is given up as late as can be: its host may come back meanwhile.
+            // Evict the old instance as late as possible, because its host may recover in the meantime.
             (ContainerState::Assigned, _) if has_moved && !local.images.contains(&request.image.id) => {
                 Some(ReconcileStep::Fetch)
             }
@@ -424,7 +429,8 @@ impl Agent<'_> {
                 .may_start(state, local, id, container)
                 .then_some(ReconcileStep::Start),
             (_, Some(observed)) => self.report(state, local, (id, container), observed.clone()),
-            // A new container waits for none that it names: if that has left, the client gets the engine's error.
+            // A new container does not wait for containers it references: if one has moved away, the client
+            // gets the engine's error.
             (_, None) => {
                 let is_next = !has_moved || self.may_create(state, local, container);
                 (is_next && !self.conflicts_with_evicted(state, local, container))
@@ -433,7 +439,7 @@ impl Agent<'_> {
         }
     }
 
-    /// Brings the report of an instance up to date, and then starts one that has moved here.
+    /// Updates an instance's report, then starts the instance if it has moved here.
     fn report(
         &self,
         state: &State,
@@ -446,10 +452,10 @@ impl Agent<'_> {
             observed.run_state == RunState::Created,
         );
         if needs_start {
-            // If this host is lost before the start, the next one starts it.
+            // Report it as running, so that the next host starts it if this one is lost before the start.
             (observed.run_state, observed.health) = (RunState::Running, Health::Starting);
         } else if is_unstarted && container.run_state() == RunState::Ended {
-            // It had ended before it moved, and the scheduler has reserved nothing for it.
+            // The container exited before it moved, and the scheduler has reserved nothing for it.
             observed.run_state = RunState::Ended;
         }
         let is_stale_failure = container.failed().is_some() && !is_unstarted;
@@ -463,7 +469,8 @@ impl Agent<'_> {
         if report_order::must_wait(state, local, (id, container), &observed) {
             return None;
         }
-        // On condition of the last report: one that arrives late would say that a running container was never started.
+        // Conditional on the previous report: otherwise a delayed write could mark a running container as
+        // never started.
         let report = Report {
             placement: container.placement.as_deref()?.clone(),
             is_created: true,
@@ -480,7 +487,7 @@ impl Agent<'_> {
         Some(ReconcileStep::Write(writes.build()))
     }
 
-    /// Becomes the host with the instance. From then on the container does not go back to the host before.
+    /// Claims the container for this host. After that, it cannot return to the previous host.
     fn claim(&self, state: &State, id: &str, container: &Container) -> Option<Transaction> {
         let (placement, plan) = (container.placement.as_ref()?, container.plan.as_ref()?);
         let mut writes = self.writes();
@@ -510,7 +517,8 @@ impl Agent<'_> {
         )
     }
 
-    /// Whether an evicted instance still has the name or a port of a container: the cluster has given those away already.
+    /// Whether an evicted instance still holds the container's name or one of its ports, which the cluster
+    /// has already reassigned.
     fn conflicts_with_evicted(&self, state: &State, local: &LocalState, container: &Container) -> bool {
         let evicted = state.evictions.keys().filter(|(host, _)| host == self.host);
         let mut instances = evicted.filter_map(|(_, id)| local.instances.get(id)?.observed.as_ref());

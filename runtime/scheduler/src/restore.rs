@@ -1,5 +1,5 @@
-//! A backup says where containers were. The commands that were under way in it may have been completed or revoked since, so a
-//! restore cancels them.
+//! A backup records where containers were. Operations in progress at backup time may have completed or been
+//! revoked since, so a restore cancels them.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +11,8 @@ use crate::keys;
 use crate::state::State;
 use crate::writes::TransactionBuilder;
 
-/// The writes that prepare the cluster's keys in a backup for use. They end the lease of each host and mark it, so that the
-/// scheduler leaves its containers alone until it has corrected their records.
+/// The writes that prepare a backup's cluster keys for use. They delete each host's lease and mark the host
+/// as restored, so that the scheduler ignores its containers until it has corrected their records.
 #[must_use]
 pub fn writes_after_restore(backup: &BTreeMap<String, String>) -> Vec<Write> {
     let mut state = State::default();
@@ -38,7 +38,7 @@ pub fn writes_after_restore(backup: &BTreeMap<String, String>) -> Vec<Write> {
             writes.set(keys::of("settings", host), &paused);
         }
     }
-    // A host that has created a container since claims it back.
+    // A host that created a container after the backup will reclaim it.
     for (id, container) in &state.containers {
         if container.observed().is_none() {
             writes.delete_container(id);

@@ -1,14 +1,14 @@
-//! Classic Swarm's expressions: `storage==ssd`, `node!=db*`, `zone==~/^eu-/`.
+//! Classic Swarm's constraint and affinity expressions: `storage==ssd`, `node!=db*`, `zone==~/^eu-/`.
 
 use std::fmt;
 
 use regex::bytes::{Regex, RegexBuilder};
 use serde::{Deserialize, Serialize};
 
-/// Bytes that a compiled pattern may take; every host compiles it.
+/// Size limit of a compiled regex, since every host compiles it.
 const MAX_REGEX_BYTES: usize = 256 << 10;
 
-/// A condition on a key. A missing key has the empty value.
+/// A constraint or affinity expression on a key. A missing key is treated as empty.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Rule {
@@ -25,7 +25,7 @@ enum Pattern {
     Regex(Regex),
 }
 
-/// Why a text is no rule.
+/// A rule syntax error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?}: {why}")]
 pub struct RuleError {
@@ -34,10 +34,11 @@ pub struct RuleError {
 }
 
 impl Rule {
-    /// Reads `KEY==VALUE`, `KEY=VALUE` or `KEY!=VALUE`. The value may have `*`, or be a `/regex/`; `~` before it makes the rule soft.
+    /// Parses `KEY==VALUE`, `KEY=VALUE` or `KEY!=VALUE`. The value may contain `*` or be a `/regex/`; a `~`
+    /// prefix makes the rule soft.
     ///
     /// # Errors
-    /// When a part is missing, or the regular expression is none.
+    /// If a part is missing or the regular expression is invalid.
     pub fn parse(text: &str) -> Result<Self, RuleError> {
         let invalid = |why: &str| RuleError {
             text: text.to_owned(),
@@ -84,19 +85,19 @@ impl Rule {
         })
     }
 
-    /// What it is about.
+    /// The key that the rule tests.
     #[must_use]
     pub fn key(&self) -> &str {
         &self.key
     }
 
-    /// It is dropped when no host fits it.
+    /// Whether the rule is only a preference, ignored when no host satisfies it.
     #[must_use]
     pub fn is_soft(&self) -> bool {
         self.is_soft
     }
 
-    /// Whether it holds where the key has these values.
+    /// Whether the rule is satisfied when the key has these values.
     pub fn is_satisfied_by<'a>(&self, mut values: impl Iterator<Item = &'a str>) -> bool {
         let is_found = values.any(|value| match &self.pattern {
             Pattern::Exact(expected) => expected == value,
@@ -105,8 +106,7 @@ impl Rule {
         is_found != self.is_negated
     }
 
-    /// It says where something must not be.
-    /// The name or id of the one host that this constraint admits.
+    /// The host name or id, if this constraint allows exactly one host.
     #[must_use]
     pub fn required_host(&self) -> Option<&str> {
         match &self.pattern {
@@ -115,7 +115,7 @@ impl Rule {
         }
     }
 
-    /// Whether the key stands for the host itself. Swarm mode's spellings count, too.
+    /// Whether the key refers to the host itself: `node`, or Swarm mode's `node.id` or `node.hostname`.
     pub(crate) fn is_node_key(&self) -> bool {
         ["node", "node.id", "node.hostname"]
             .iter()

@@ -1,4 +1,4 @@
-//! The scheduler. Every host has one; that of the host which the key `scheduler` names decides, and the others wait.
+//! The scheduler. Every host runs one; the host named in the `scheduler` key is active, and the others are on standby.
 //!
 //! ```text
 //!   waits ──(the key is free, its host is lost, or a request of this host is not placed)───► writes the key
@@ -6,8 +6,9 @@
 //!     └──(another host has written it)── decides, on condition of the key's index ◄──(sees it)───┘
 //! ```
 //!
-//! A scheduler that sees its own key has seen every write of all earlier ones, and later writes of theirs are refused. So when an
-//! outcome is unknown it writes the key again: the doubtful write is then in the state, or void.
+//! A scheduler that sees its own key has seen every write of its predecessors, and their later writes are
+//! rejected. So when a write's outcome is unknown, it rewrites the key: that write is then either in the
+//! state or can never apply.
 
 mod handover;
 mod moves;
@@ -25,28 +26,29 @@ use crate::writes::TransactionBuilder;
 use round::SchedulingRound;
 use timers::{Timer, Timers};
 
-/// Milliseconds that each host waits longer than the one before it to become the scheduler, so that few try at once.
+/// Extra delay in milliseconds per host rank before trying to become the scheduler, so that few hosts try at once.
 const ELECTION_STAGGER_MS: u64 = 500;
-/// Hosts behind this one in that order wait no longer than it does.
+/// The host rank beyond which the election delay stops growing.
 const MAX_STAGGER_STEPS: u64 = 10;
-/// Milliseconds after which an unscheduled request shows that the scheduler is gone, though its lease is not.
+/// Milliseconds that a request may stay unscheduled before the scheduler is presumed dead, even though its
+/// lease is live.
 const SCHEDULER_TIMEOUT: u64 = 2_500;
 
 /// The scheduler of one process.
 #[derive(Debug)]
 pub struct Scheduler {
     role: SchedulerRole,
-    /// The term of the last decisions.
+    /// The term in which the last transactions were issued.
     term: Option<u64>,
     /// A term in which the outcome of a write is unknown.
     uncertain_term: Option<u64>,
     timers: Timers,
-    /// The version of the state for which there was nothing to do.
+    /// The last state version that required no action.
     idle_version: Option<u64>,
 }
 
 impl Scheduler {
-    /// For a host whose lease has this value.
+    /// Creates the scheduler for `host`, whose lease has the value `lease`.
     #[must_use]
     pub fn new(host: &str, lease: &str) -> Self {
         Self {
@@ -61,8 +63,9 @@ impl Scheduler {
         }
     }
 
-    /// What to write now; `now` is in milliseconds of a clock that never goes back. The transactions may be sent in any order, or
-    /// at once. Before the next call each must be refused or be in the state; else [`Self::mark_outcome_unknown`] has to be called.
+    /// Returns the transactions to send, in any order or concurrently; `now` is monotonic time in
+    /// milliseconds. Before the next call, each must be rejected or reflected in the state; otherwise call
+    /// [`Self::mark_outcome_unknown`].
     pub fn decide(&mut self, state: &State, now: u64) -> Vec<Transaction> {
         if self.idle_version == Some(state.version) && self.next_wakeup().is_none_or(|due| now < due) {
             return Vec::new();
@@ -91,13 +94,13 @@ impl Scheduler {
         transactions
     }
 
-    /// The outcome of one of the last transactions is unknown.
+    /// Records that the outcome of one of the last transactions is unknown.
     pub fn mark_outcome_unknown(&mut self) {
         self.uncertain_term = self.term.or(self.uncertain_term);
         self.idle_version = None;
     }
 
-    /// When [`Self::decide`] is to be called though the state stays the same.
+    /// When to call [`Self::decide`] again even if the state has not changed.
     #[must_use]
     pub fn next_wakeup(&self) -> Option<u64> {
         self.timers.next_deadline()

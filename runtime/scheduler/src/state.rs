@@ -1,7 +1,8 @@
-//! Everything below the cluster's directory, as one host has followed it so far. A copy is cheap.
+//! A host's cached view of all keys under the cluster directory. Cloning is cheap.
 //!
-//! The keys of one transaction arrive one after the other, so that a state may show the first half of one. Transactions order their
-//! writes for that: an eviction before the report that replaces an instance, a plan before its place.
+//! A transaction's keys arrive one at a time, so the state may reflect only part of it. Transactions order
+//! their writes accordingly: an eviction before the report that replaces an instance, and a plan before its
+//! placement.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -17,10 +18,10 @@ use crate::documents::{
     Settings, StoredStatus, Upload,
 };
 
-/// A document with the index of the write that made it.
+/// A document with the store index at which it was written.
 #[derive(Debug)]
 pub struct Stored<T> {
-    /// The index.
+    /// The store index of the write.
     pub index: u64,
     /// The document.
     pub value: Arc<T>,
@@ -46,43 +47,43 @@ impl<T> Deref for Stored<T> {
 /// The documents about one container.
 #[derive(Debug, Clone, Default)]
 pub struct Container {
-    /// What the client asked for.
+    /// The client's create request.
     pub request: Option<Stored<Request>>,
-    /// Its host.
+    /// The assigned host.
     pub placement: Option<Stored<Placement>>,
-    /// What else the scheduler says.
+    /// The scheduler's other decisions and explanations.
     pub plan: Option<Stored<Plan>>,
-    /// Its instance.
+    /// The agent's report on the current instance.
     pub report: Option<Stored<Report>>,
-    /// The last failure of a host.
+    /// The last failure to create or start the container.
     pub failure: Option<Stored<Failure>>,
-    /// Where an operator wants it.
+    /// An operator's order to move the container.
     pub order: Option<Stored<MoveOrder>>,
     /// The progress of a planned move.
     pub handover: Option<Stored<Handover>>,
-    /// Files for each new instance.
+    /// Files to copy into each new instance.
     pub uploads: Option<Stored<Vec<Upload>>>,
 }
 
-/// Where a container is on its way to a host, derived from its documents.
+/// A container's scheduling state, derived from its documents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ContainerState {
-    /// It has no host yet.
+    /// No host is assigned yet.
     Pending,
-    /// It has a new host, which has not taken it.
+    /// A new host is assigned but has not claimed the container.
     Assigned,
     /// In a planned move: the old host keeps its instance until the new host runs another one.
     HandingOver,
-    /// Its host has taken it, and has no instance yet.
+    /// The host has claimed the container but not created an instance yet.
     Creating,
     /// A planned move was aborted, and the old host starts its instance again.
     Resuming,
-    /// Its host has an instance.
+    /// The assigned host has an instance.
     Settled,
 }
 
 impl Container {
-    /// Its state.
+    /// The container's scheduling state.
     #[must_use]
     pub fn state(&self) -> ContainerState {
         let Some(placement) = self.placement.as_deref() else {
@@ -101,7 +102,7 @@ impl Container {
         }
     }
 
-    /// Whether it is in a planned move.
+    /// Whether the container is in a planned move.
     #[must_use]
     pub fn is_handing_over(&self) -> bool {
         self.state() == ContainerState::HandingOver
@@ -112,13 +113,14 @@ impl Container {
         self.handover.as_ref().is_some_and(|handover| handover.is_stopped)
     }
 
-    /// The id of the host that has its instance; during a move that is the old one.
+    /// The id of the host that has the instance; during a move, the old host.
     #[must_use]
     pub fn instance_host(&self) -> Option<&str> {
         self.report.as_ref().map(|report| report.placement.host.as_str())
     }
 
-    /// The host whose instance clients mean: in a planned move the new one, as soon as the old instance has stopped.
+    /// The host to route client requests to. In a planned move, this becomes the new host once the old
+    /// instance has stopped.
     #[must_use]
     pub fn active_host(&self) -> Option<&str> {
         if self.is_handing_over() && self.is_old_stopped() && self.failed().is_none() {
@@ -128,7 +130,7 @@ impl Container {
         }
     }
 
-    /// Whether another host would start it, if its own were lost while it runs.
+    /// Whether the container would fail over if its host were lost while it is running.
     #[must_use]
     pub fn restarts_elsewhere(&self) -> bool {
         let reschedule = self.request.as_ref().map(|request| request.reschedule);
@@ -139,14 +141,14 @@ impl Container {
         })
     }
 
-    /// Whether it is between two hosts or about to start on the new one, and nothing has failed.
+    /// Whether the container is between two hosts or about to start on the new one, with no failure so far.
     #[must_use]
     pub fn is_moving(&self) -> bool {
         let is_underway = self.state() != ContainerState::Settled || self.is_starting_after_move();
         self.is_handing_over() || is_underway && self.observed().is_some() && self.failed().is_none()
     }
 
-    /// It has moved, and is not ready for requests yet.
+    /// Whether the container has moved and is not ready for requests yet.
     pub(crate) fn is_starting_after_move(&self) -> bool {
         let is_starting = self
             .observed()
@@ -154,7 +156,7 @@ impl Container {
         is_starting && self.plan.as_ref().is_some_and(|plan| plan.starts)
     }
 
-    /// What is wrong with a container that was started by a move.
+    /// Describes the problem if a container started by a move has failed or is unhealthy.
     pub(crate) fn problem_after_move(&self) -> Option<String> {
         let is_moved = self.is_settled() && self.plan.as_ref().is_some_and(|plan| plan.starts);
         let observed = self.observed().filter(|_| is_moved)?;
@@ -164,20 +166,20 @@ impl Container {
         (observed.health == Health::Unhealthy).then(|| "is unhealthy".to_owned())
     }
 
-    /// How it was last seen; none before it was first made.
+    /// The last observed status; `None` until the container is first created.
     #[must_use]
     pub fn observed(&self) -> Option<&ContainerStatus> {
         self.report.as_ref()?.observed.as_ref()
     }
 
-    /// Its present name.
+    /// The container's current name.
     #[must_use]
     pub fn name(&self) -> &str {
         let requested = self.request.as_ref().map_or("", |request| &request.name);
         self.observed().map_or(requested, |observed| &observed.name)
     }
 
-    /// What it takes and shares now.
+    /// The container's current resource and colocation requirements.
     #[must_use]
     pub fn requirements(&self) -> Option<&Requirements> {
         let requested = self.request.as_ref().map(|request| &request.requirements);
@@ -186,20 +188,20 @@ impl Container {
             .or(requested)
     }
 
-    /// The id of its host.
+    /// The id of the assigned host.
     #[must_use]
     pub fn host(&self) -> Option<&str> {
         self.placement.as_ref().map(|placement| placement.host.as_str())
     }
 
-    /// Whether it runs.
+    /// The last observed run state.
     #[must_use]
     pub fn run_state(&self) -> RunState {
         self.observed()
             .map_or(RunState::Created, |observed| observed.run_state)
     }
 
-    /// Its host has taken it.
+    /// Whether the assigned host has claimed the container.
     #[must_use]
     pub fn is_claimed(&self) -> bool {
         let placement = self.placement.as_deref();
@@ -208,13 +210,13 @@ impl Container {
             .is_some_and(|report| Some(&report.placement) == placement)
     }
 
-    /// Its host has made it.
+    /// Whether the assigned host has created the container.
     #[must_use]
     pub fn is_settled(&self) -> bool {
         matches!(self.state(), ContainerState::Settled | ContainerState::Resuming)
     }
 
-    /// The placement of its instance, if that was created and nothing has evicted it.
+    /// The placement of the container's instance, if it was created and has not been evicted.
     pub(crate) fn intact_instance(&self) -> Option<&Placement> {
         let is_evicted = !self.is_claimed() && self.plan.as_ref().is_some_and(|plan| plan.is_final);
         let report = self
@@ -224,7 +226,7 @@ impl Container {
         Some(&report.placement)
     }
 
-    /// Why its present host could not make or start it.
+    /// Why the currently assigned host could not create or start the container.
     #[must_use]
     pub fn failed(&self) -> Option<&Failure> {
         let placement = self.placement.as_ref()?;
@@ -233,12 +235,12 @@ impl Container {
             .filter(|failure| failure.placement == placement.index)
     }
 
-    /// A copy of its plan, to change.
+    /// A clone of the container's plan, for modification.
     pub(crate) fn clone_plan(&self) -> Plan {
         self.plan.as_deref().cloned().unwrap_or_default()
     }
 
-    /// The highest generation that it has been placed with.
+    /// The highest generation used by any of the container's placements.
     pub(crate) fn last_generation(&self) -> u64 {
         let aborted = self.plan.as_ref().and_then(|plan| plan.aborted_generation);
         aborted
@@ -246,7 +248,7 @@ impl Container {
             .unwrap_or(0)
     }
 
-    /// Its plan after a planned move that was aborted.
+    /// The plan to write when a planned move is aborted.
     pub(crate) fn aborted_plan(&self, reason: String) -> Plan {
         Plan {
             reasons: vec![reason],
@@ -263,37 +265,37 @@ impl Container {
 pub struct State {
     /// The index of the last change that was applied.
     pub index: u64,
-    /// Counts the changes that can alter a decision; a host's load is none.
+    /// Counts the changes that can affect scheduling; a change in host load does not count.
     pub version: u64,
-    /// What each host is.
+    /// Host descriptions, by host id.
     pub hosts: OrdMap<String, Arc<HostDocument>>,
-    /// What each host has.
+    /// The last reported status of each host.
     pub status: OrdMap<String, Arc<StoredStatus>>,
-    /// The value of each lease.
+    /// The value of each host's lease.
     pub leases: OrdMap<String, String>,
-    /// The key of the lease on which the services of a host hang.
+    /// For each host, the key of the lease that its registrations are attached to.
     pub registrations: OrdMap<String, Stored<String>>,
-    /// What operators have said about hosts.
+    /// Operator settings for each host.
     pub settings: OrdMap<String, Stored<Settings>>,
-    /// Which of several hosts that fit gets a container.
+    /// The strategy for choosing among eligible hosts.
     pub strategy: Strategy,
-    /// The process that schedules.
+    /// The active scheduler.
     pub scheduler: Option<Stored<SchedulerRole>>,
-    /// The containers that clients of the cluster socket have asked for.
+    /// The containers requested through the cluster socket.
     pub containers: OrdMap<String, Container>,
-    /// By host and container.
+    /// Pending evictions, by host id and container id.
     pub evictions: OrdMap<(String, String), Stored<Eviction>>,
-    /// By the id that the container would have had.
+    /// Rejected requests, by the id that the container would have had.
     pub rejections: OrdMap<String, Stored<Rejection>>,
-    /// What does not work on each host.
+    /// The failures reported by each host.
     pub faults: OrdMap<String, Stored<HostFaults>>,
-    /// Names that are about to be given.
+    /// Container names reserved by renames in progress.
     pub claimed_names: OrdMap<String, ()>,
     /// Hosts whose records come from a backup, and that may not have corrected them yet.
     pub restored: OrdMap<String, ()>,
 }
 
-/// What a newer berth writes in another way is as good as nothing.
+/// Parses a document. One that cannot be parsed, such as a newer Berth version's format, is treated as missing.
 fn parse_document<T: DeserializeOwned>(value: Option<&str>, index: u64) -> Option<Stored<T>> {
     let value = Arc::new(serde_json::from_str(value?).ok()?);
     Some(Stored { index, value })
@@ -307,7 +309,7 @@ fn put<K: Ord + Clone, V: Clone>(map: &mut OrdMap<K, V>, key: K, value: Option<V
 }
 
 impl State {
-    /// A key has this value from now on; without one the key is gone, or the directory with all that is in it.
+    /// Applies a store change. A `None` value deletes the key, or the directory and its contents.
     pub fn apply(&mut self, key: &str, value: Option<&str>, index: u64) {
         self.index = self.index.max(index);
         let Some(name) = key
@@ -395,7 +397,7 @@ impl State {
         !self.leases.contains_key(host)
     }
 
-    /// The process of the host runs and reaches the store.
+    /// Whether the host's process is running and connected to the store.
     #[must_use]
     pub fn is_ready(&self, host: &str) -> bool {
         self.leases.get(host).is_some_and(|lease| lease != AWAY) && self.hosts.contains_key(host)
@@ -416,7 +418,7 @@ impl State {
         })
     }
 
-    /// What a container waits for. After a restore the scheduler may be unable to write that into its plan.
+    /// Why a container is pending. After a restore, the scheduler may be unable to write the reason into its plan.
     #[must_use]
     pub fn wait_reason(&self, container: &Container) -> Option<String> {
         if let Some(host) = self.awaited_host(container) {
@@ -428,7 +430,7 @@ impl State {
         Some(container.plan.as_ref()?.waits.clone()).filter(|waits| !waits.is_empty())
     }
 
-    /// Whether the host gets containers.
+    /// Whether the host is active, paused or drained.
     #[must_use]
     pub fn availability(&self, host: &str) -> Availability {
         self.settings
@@ -437,20 +439,21 @@ impl State {
             .unwrap_or_default()
     }
 
-    /// The index of the last command that set a host's availability. Repeating `drain` is one, and changing a label is not.
+    /// The index of the last command that set a host's availability. Repeating `drain` counts; changing a
+    /// label does not.
     #[must_use]
     pub fn availability_index(&self, host: &str) -> Option<u64> {
         let settings = self.settings.get(host)?;
         Some(settings.availability_index.unwrap_or(settings.index))
     }
 
-    /// What people call a host.
+    /// A host's name, or its id if the host is unknown.
     #[must_use]
     pub fn host_name<'a>(&'a self, host: &'a str) -> &'a str {
         self.hosts.get(host).map_or(host, |host| &host.name)
     }
 
-    /// The containers in the last status of a host, without the placed ones that were removed since.
+    /// The containers in a host's last status, except placed containers that have since been removed.
     pub fn listed_on(&self, host: &str) -> impl Iterator<Item = &ContainerSummary> {
         self.status.get(host).into_iter().flat_map(|status| {
             status.containers.iter().filter(|container| {
@@ -460,7 +463,7 @@ impl State {
         })
     }
 
-    /// The same without those that another host has taken over while this one is lost.
+    /// Like `listed_on`, but for a lost host also excludes containers that have failed over.
     pub fn remaining_on<'a>(&'a self, host: &'a str) -> impl Iterator<Item = &'a ContainerSummary> {
         self.listed_on(host).filter(move |container| {
             let active = self
@@ -479,14 +482,14 @@ impl State {
             .is_some_and(|status| status.inventory.images.contains_key(image))
     }
 
-    /// Whether every host knows [`Handover`].
+    /// Whether every host supports [`Handover`].
     pub(crate) fn supports_handover(&self) -> bool {
         self.hosts
             .values()
             .all(|host| host.facts.contains_key(HANDOVER_ATTRIBUTE))
     }
 
-    /// The containers that are in one planned move with this one, itself included.
+    /// All containers in the same planned move as `container`, including itself.
     pub(crate) fn moving_with<'a>(
         &'a self,
         container: &'a Container,

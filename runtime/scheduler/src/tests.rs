@@ -1,4 +1,4 @@
-//! Small stories of a cluster without delays. `berth-cluster-sim` plays those with races.
+//! Scenario tests on a cluster without delays. `berth-cluster-sim` covers race conditions.
 
 mod agents;
 mod cluster;

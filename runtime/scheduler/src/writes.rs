@@ -1,4 +1,4 @@
-//! Transactions: how they are put together, and those that the host writes which a client has asked.
+//! A transaction builder, and the transactions that a host writes on behalf of its clients.
 
 use std::collections::BTreeSet;
 
@@ -10,16 +10,17 @@ use crate::keys;
 use crate::reconcile::start_order::chain_from_failure;
 use crate::state::{Container, State, Stored};
 
-/// Seconds after which an order is void that could not be carried out.
+/// Seconds after which a move order that could not be carried out expires.
 const ORDER_TTL: u64 = 600;
-/// Marked hosts that one transaction reaches after a restore. The store takes 100 conditions and writes.
+/// Maximum number of restored hosts that one transaction writes evictions for. The store allows 100
+/// conditions and writes.
 pub(crate) const MAX_EVICTIONS: usize = 85;
 
-/// A transaction that is being put together.
+/// Builds a store transaction.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct TransactionBuilder(pub(crate) Transaction);
 
-/// Documents of strings and numbers can always be written.
+/// Serializes a document to JSON. This cannot fail, since documents contain only strings and numbers.
 pub(crate) fn to_json(document: &impl Serialize) -> String {
     serde_json::to_string(document).unwrap_or_default()
 }
@@ -32,7 +33,7 @@ impl TransactionBuilder {
         self
     }
 
-    /// The key is as it was seen: of that index, or missing.
+    /// Requires that the key still has the observed index, or is still missing.
     pub(crate) fn if_key_unchanged<T>(&mut self, key: String, observed: Option<&Stored<T>>) -> &mut Self {
         self.require(Condition {
             key,
@@ -46,7 +47,7 @@ impl TransactionBuilder {
         self.if_key_unchanged::<()>(key, None)
     }
 
-    /// The host has its lease with this value.
+    /// Requires that the host's lease has this value.
     pub(crate) fn if_lease(&mut self, host: &str, value: &str) -> &mut Self {
         self.require(Condition {
             key: keys::of("leases", host),
@@ -55,13 +56,13 @@ impl TransactionBuilder {
         })
     }
 
-    /// The host is still lost, and none of its containers is registered.
+    /// Requires that the host is still lost and has no registrations.
     pub(crate) fn if_lost_and_unregistered(&mut self, host: &str) -> &mut Self {
         self.if_missing(keys::of("leases", host))
             .if_missing(keys::of("registrations", host))
     }
 
-    /// The container is still there, with the place that was seen.
+    /// Requires that the container still exists with the observed placement.
     pub(crate) fn if_placement_unchanged(&mut self, id: &str, container: &Container) -> &mut Self {
         if container.placement.is_none() {
             self.if_key_unchanged(keys::container(id, "request"), container.request.as_ref());
@@ -69,7 +70,7 @@ impl TransactionBuilder {
         self.if_key_unchanged(keys::container(id, "place"), container.placement.as_ref())
     }
 
-    /// The same, and its instance is as it was seen.
+    /// Requires that the container's placement and report are both unchanged.
     pub(crate) fn if_unchanged(&mut self, id: &str, container: &Container) -> &mut Self {
         self.if_placement_unchanged(id, container)
             .if_key_unchanged(keys::container(id, "report"), container.report.as_ref())
@@ -95,12 +96,13 @@ impl TransactionBuilder {
         self
     }
 
-    /// The instance that was made for this place has to go.
+    /// Evicts the instance created for this placement.
     pub(crate) fn evict(&mut self, id: &str, placement: &Placement) -> &mut Self {
         self.evict_as(id, placement, Eviction::default())
     }
 
-    /// The same for the instance of a report, whose container another host takes over. It may not have been made at all.
+    /// Evicts a reported instance because another host is taking over the container. The instance may never
+    /// have been created.
     pub(crate) fn evict_reported(&mut self, id: &str, report: &Report) -> &mut Self {
         let eviction = Eviction {
             is_unmade: report.observed.is_none(),
@@ -115,7 +117,7 @@ impl TransactionBuilder {
         self.set(keys::eviction(&placement.host, id), &eviction)
     }
 
-    /// In a planned move: the new instance has to go.
+    /// Evicts the new instance of a planned move, if one is in progress.
     pub(crate) fn evict_staged(&mut self, id: &str, container: &Container) -> &mut Self {
         self.evict_staged_as(id, container, Eviction::default())
     }
@@ -131,7 +133,7 @@ impl TransactionBuilder {
         }
     }
 
-    /// Aborts a planned move: the container is placed where its old instance is.
+    /// Aborts a planned move by reverting the placement to the old instance's host.
     pub(crate) fn revert_placement(&mut self, id: &str, container: &Container, plan: &Plan) -> &mut Self {
         let Some(report) = &container.report else {
             return self;
@@ -165,7 +167,8 @@ impl TransactionBuilder {
         self.evict_instances(id, container, false).delete_container(id)
     }
 
-    /// For a container that a client has removed. It may have moved since a backup, to any host that is still marked.
+    /// Evicts a removed container on every host still marked as restored, since it may have moved to any of
+    /// them after the backup.
     pub(crate) fn evict_on_restored_hosts(
         &mut self,
         state: &State,
@@ -212,7 +215,7 @@ impl TransactionBuilder {
     }
 }
 
-/// Asks the cluster for a container. The store rejects this if the id has a request or a rejection already.
+/// Submits a container request. The store rejects it if the id already has a request or a rejection.
 #[must_use]
 pub fn submit(id: &str, request: &Request) -> Transaction {
     let key = keys::container(id, "request");
@@ -223,7 +226,7 @@ pub fn submit(id: &str, request: &Request) -> Transaction {
     writes.set(key, request).build()
 }
 
-/// Takes a request back unless a host has begun with it.
+/// Cancels a request unless a host has already claimed it.
 #[must_use]
 pub fn withdraw(id: &str) -> Transaction {
     TransactionBuilder::default()
@@ -232,7 +235,8 @@ pub fn withdraw(id: &str) -> Transaction {
         .build()
 }
 
-/// Removes a container whose host does not respond; that host removes its instance when it is back. None if it is gone.
+/// Removes a container whose host is unresponsive; the host removes its instance when it recovers. `None` if
+/// the container does not exist.
 #[must_use]
 pub fn retire(state: &State, id: &str, with_volumes: bool) -> Option<Transaction> {
     let (container, mut writes) = (state.containers.get(id)?, TransactionBuilder::default());
@@ -242,8 +246,8 @@ pub fn retire(state: &State, id: &str, with_volumes: bool) -> Option<Transaction
     Some(writes.delete_container(id).build())
 }
 
-/// Ends the attempts to start a container that has moved; none unless it or one that it waits for has failed, so that no
-/// start is under way.
+/// Stops the attempts to start a moved container. Returns `None` unless the container or a dependency has
+/// failed, which guarantees that no start is in progress.
 #[must_use]
 pub fn cancel_start(state: &State, id: &str) -> Option<Transaction> {
     let container = state.containers.get(id).filter(|one| one.is_claimed())?;
@@ -260,7 +264,8 @@ pub fn cancel_start(state: &State, id: &str) -> Option<Transaction> {
     for (id, other) in chain {
         writes.if_placement_unchanged(id, other);
     }
-    // The placement's new index voids the failure, and what the scheduler has decided from the old plan.
+    // Rewriting the placement gives it a new index, which invalidates the failure and any scheduler decision
+    // based on the old plan.
     writes
         .if_unchanged(id, container)
         .set(keys::container(id, "plan"), &plan)
@@ -269,7 +274,7 @@ pub fn cancel_start(state: &State, id: &str) -> Option<Transaction> {
     Some(writes.build())
 }
 
-/// Leaves a container to its host, which is about to leave the cluster.
+/// Deletes a container's records without evicting it, because its host is leaving the cluster and keeps it.
 #[must_use]
 pub fn release(id: &str, container: &Container) -> Transaction {
     TransactionBuilder::default()
@@ -278,7 +283,7 @@ pub fn release(id: &str, container: &Container) -> Transaction {
         .build()
 }
 
-/// Asks the scheduler to move a container, with those that belong to it.
+/// Asks the scheduler to move a container and the rest of its group.
 #[must_use]
 pub fn move_order(id: &str, container: &Container, to: &str) -> Transaction {
     let order = MoveOrder { to: to.to_owned() };
@@ -288,7 +293,7 @@ pub fn move_order(id: &str, container: &Container, to: &str) -> Transaction {
         .build()
 }
 
-/// Keeps files for the later instances of a container.
+/// Stores uploaded files for future instances of a container.
 #[must_use]
 pub fn upload(id: &str, container: &Container, upload: Upload) -> Transaction {
     let key = keys::container(id, "uploads");
@@ -301,7 +306,7 @@ pub fn upload(id: &str, container: &Container, upload: Upload) -> Transaction {
     writes.set(key, &uploads).build()
 }
 
-/// What has to hold when a host registers its instance of a container.
+/// The fencing condition for registering a container instance: its placement must be unchanged.
 #[must_use]
 pub fn fence(id: &str, placement: &Placement) -> Condition {
     Condition {

@@ -1,51 +1,51 @@
-//! What is wrong with a snapshot.
+//! Errors from reading an etcd snapshot.
 
-/// Why a snapshot of etcd cannot be read.
+/// Why an etcd snapshot cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The system cannot read the file.
+    /// An I/O error while reading the file.
     #[error(transparent)]
     Io(#[from] std::io::Error),
-    /// It is no file of bbolt, or one of another program.
-    #[error("it is no snapshot of etcd")]
+    /// The file is not a bbolt database, or was not written by etcd.
+    #[error("the file is not an etcd snapshot")]
     NotEtcdSnapshot,
-    /// A later bbolt made it.
-    #[error("it is a bbolt file of version {0}, this program knows 2")]
+    /// The file has an unsupported bbolt format version.
+    #[error("unsupported bbolt file version {0}, expected 2")]
     Version(u32),
-    /// It ends too early.
-    #[error("it is cut off: it has {bytes} of {expected} bytes")]
+    /// The file is truncated.
+    #[error("the file is truncated: it has {bytes} of {expected} bytes")]
     Truncated {
-        /// The length of the database.
+        /// The actual size of the database.
         bytes: u64,
-        /// The least that it should have.
+        /// The minimum expected size.
         expected: u64,
     },
-    /// No SHA-256 follows the database.
-    #[error("it has no checksum at its end; a copy of etcd's member/snap/db needs --skip-hash-check")]
+    /// The database has no trailing SHA-256.
+    #[error("the file has no checksum at its end; a copy of etcd's member/snap/db needs --skip-hash-check")]
     NoChecksum,
-    /// The SHA-256 is that of other bytes.
-    #[error("it is damaged: the checksum at its end does not match")]
+    /// The trailing SHA-256 does not match the database.
+    #[error("the file is damaged: the checksum at its end does not match")]
     Checksum,
-    /// A page is not what bbolt writes.
+    /// A bbolt page is corrupt.
     #[error("page {page} is damaged: {reason}")]
     Page {
-        /// Its number.
+        /// The page id.
         page: u64,
-        /// What is wrong.
+        /// A description of the corruption.
         reason: &'static str,
     },
-    /// etcd creates all its buckets at its first start.
-    #[error("it is damaged: the bucket {0} is missing")]
+    /// A required bucket is missing. etcd creates all its buckets on first start.
+    #[error("the file is damaged: the bucket {0} is missing")]
     MissingBucket(&'static str),
-    /// Behind the compaction a database has every change.
-    #[error("it is damaged: changes before revision {0} are missing")]
+    /// Revisions are missing. A valid database has every revision after the compacted one.
+    #[error("the file is damaged: changes before revision {0} are missing")]
     RevisionGap(i64),
-    /// The pages are sound, but a record in them is not what etcd writes.
+    /// The pages are valid, but a record is not in etcd's format.
     #[error("the record \"{}\" of the bucket {bucket} is damaged", key.escape_ascii())]
     Record {
         /// The name of the bucket.
         bucket: &'static str,
-        /// The beginning of the record's key.
+        /// A prefix of the record's key.
         key: Vec<u8>,
     },
 }

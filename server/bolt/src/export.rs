@@ -7,7 +7,7 @@ use sha2::{Digest as _, Sha256};
 use crate::file::{Layout, Writer};
 use crate::records::{History, KEY, Tables, Version};
 
-/// A snapshot that is laid out and can be written.
+/// A snapshot whose page layout has been computed, ready to be written.
 #[derive(Debug)]
 pub struct Export<'a, H> {
     tables: &'a Tables,
@@ -16,10 +16,10 @@ pub struct Export<'a, H> {
 }
 
 impl<'a, H: History> Export<'a, H> {
-    /// Lays the file out, which takes a pass over all versions.
+    /// Computes the file layout, which takes one pass over all key versions.
     ///
     /// # Errors
-    /// A record of 4 GiB.
+    /// If a record is 4 GiB or larger.
     pub fn new(tables: &'a Tables, history: &'a H) -> io::Result<Self> {
         let mut export = Self {
             tables,
@@ -35,10 +35,10 @@ impl<'a, H: History> Export<'a, H> {
         self.layout.bytes()
     }
 
-    /// Writes the database, and gives the checksum that has to follow it.
+    /// Writes the database, and returns the SHA-256 that the caller must append.
     ///
     /// # Errors
-    /// The first one of `out`.
+    /// If writing to `out` fails.
     pub fn write(&self, out: impl Write) -> io::Result<[u8; 32]> {
         let mut hashing = HashingWriter(out, Sha256::new());
         self.write_pages(&mut hashing)?;
@@ -56,7 +56,7 @@ impl<'a, H: History> Export<'a, H> {
     }
 }
 
-/// Takes the SHA-256 of what passes.
+/// A writer that computes the SHA-256 of the bytes written through it.
 pub(crate) struct HashingWriter<W>(pub(crate) W, pub(crate) Sha256);
 
 impl<W: Write> Write for HashingWriter<W> {

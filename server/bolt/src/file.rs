@@ -1,4 +1,4 @@
-//! The file format of bbolt, version 2: pages that form one B+ tree for each bucket.
+//! The bbolt file format, version 2: pages that form one B+ tree per bucket. Field sizes below are in bytes.
 //!
 //! ```text
 //! page    id 8, kind 2, count 2, overflow 4          a node of more than a page has `overflow` further ones
@@ -8,8 +8,8 @@
 //! bucket  root 8, sequence 8                         the value of a leaf; with root 0 a leaf of its own follows
 //! ```
 //!
-//! Pages 0 and 1 are metas, and the later one counts. An offset counts from its element. bbolt writes numbers as its machine
-//! has them; here they are lowest first, as on amd64 and arm64.
+//! Pages 0 and 1 are meta pages; the one with the higher transaction id is current. Offsets are relative to
+//! their element. bbolt uses native byte order; this code uses little-endian, as on amd64 and arm64.
 
 mod read;
 mod write;
@@ -25,24 +25,24 @@ const LEAF: u16 = 0x02;
 const META: u16 = 0x04;
 const FREE_LIST: u16 = 0x10;
 
-/// The flag of a leaf's element whose value is a bucket.
+/// Marks a leaf element whose value is a bucket.
 const IS_BUCKET: u32 = 0x01;
 
-/// The head of a page, an element of either kind, and the head of a bucket have the same length.
+/// The size of a page header, a branch or leaf element, and a bucket header, which are all equal.
 const HEADER_BYTES: usize = 16;
 
-/// A meta behind the head of its page, without its checksum.
+/// The size of the meta structure after the page header, excluding its checksum.
 const META_BYTES: usize = 56;
 
-/// So many bytes tell whether a file is one of bbolt.
+/// The number of leading bytes needed to recognize a bbolt file.
 pub const MAGIC_PREFIX_BYTES: usize = HEADER_BYTES + 4;
 
-/// Whether a file with this beginning is one of bbolt.
+/// Whether a file that starts with these bytes is a bbolt database.
 pub fn is_database(prefix: &[u8]) -> bool {
     prefix.get(HEADER_BYTES..MAGIC_PREFIX_BYTES) == Some(&MAGIC.to_le_bytes())
 }
 
-/// FNV-1a with 64 bits, the checksum of a meta.
+/// 64-bit FNV-1a, the checksum of a meta page.
 fn checksum(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |sum, byte| {
         (sum ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3)

@@ -1,4 +1,4 @@
-//! The hashes of Maintenance: CRC-32C over names of buckets and their records.
+//! The hashes of etcd's Maintenance API: CRC-32C over bucket names and records.
 
 use std::collections::HashSet;
 
@@ -10,10 +10,10 @@ fn append(hash: u32, (key, value): Record) -> u32 {
     crc32c_append(crc32c_append(hash, &key), &value)
 }
 
-/// What etcd's HashKV answers for `revision`, which is not below `compacted`.
+/// The result of etcd's HashKV for `revision`, which must not be below `compacted`.
 ///
-/// etcd counts all versions after the compaction, and of the older ones those that are still current at `revision`. If no key
-/// exists at `revision`, it counts all older puts that the compaction has left.
+/// etcd hashes all versions after the compaction, plus older ones that are still current at `revision`. If no
+/// key exists at `revision`, it hashes all older puts that survived the compaction.
 pub fn hash_kv(history: &impl History, compacted: Option<i64>, revision: i64) -> u32 {
     let is_old = |version: &Version| compacted.is_some_and(|compacted| version.main <= compacted);
     let versions = || history.versions().take_while(|version| version.main <= revision);

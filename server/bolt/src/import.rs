@@ -1,4 +1,4 @@
-//! Reads a snapshot of etcd 3.
+//! Reads an etcd v3 snapshot.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Seek, SeekFrom};
@@ -14,19 +14,20 @@ use crate::records::{
     Tables, USERS, Version, read_revision,
 };
 
-/// A database is a multiple of this long, which tells whether a checksum follows it.
+/// A database's size is a multiple of this, so the remainder shows whether a checksum follows.
 const SECTOR_BYTES: u64 = 512;
 const CHECKSUM_BYTES: u64 = 32;
 
-/// So much of a damaged record's key stands in the error.
+/// Maximum bytes of a corrupt record's key to include in the error.
 const MAX_ERROR_KEY_BYTES: usize = 64;
 
-/// A snapshot of which all but the keys is read.
+/// An opened snapshot, with everything except the keys loaded.
 #[derive(Debug)]
 pub struct Import<R> {
     reader: Reader<R>,
     buckets: BTreeMap<Vec<u8>, Bucket>,
-    /// Leases, users, roles and the compaction. etcd may not have finished that: older versions can still be among the keys.
+    /// Leases, users, roles and the compacted revision. etcd may not have finished compacting, so the keys
+    /// can still include older versions.
     pub tables: Tables,
     /// The revision of the store.
     pub revision: i64,
@@ -35,11 +36,11 @@ pub struct Import<R> {
 }
 
 impl<R: Read + Seek> Import<R> {
-    /// Opens a snapshot. With `skip_hash_check` it may lack its checksum, as a copy out of a data directory does; one that is
-    /// there has to match all the same.
+    /// Opens a snapshot. With `skip_hash_check` the checksum may be missing, as in a copy from a data
+    /// directory; if present, it must still match.
     ///
     /// # Errors
-    /// The first damage.
+    /// If the file is unreadable or corrupt.
     pub fn open(mut file: R, skip_hash_check: bool) -> Result<Self, ReadError> {
         let length = file.seek(SeekFrom::End(0))?;
         let has_checksum = length % SECTOR_BYTES == CHECKSUM_BYTES;
@@ -50,7 +51,7 @@ impl<R: Read + Seek> Import<R> {
         let digest: [u8; 32] = hashing.1.finalize().into();
         let mut checksum = Vec::new();
         file.by_ref().take(CHECKSUM_BYTES).read_to_end(&mut checksum)?;
-        // It comes first because it tells best that a file is cut off.
+        // Open the database before verifying the checksum, because that gives a clearer error for a truncated file.
         let mut reader = Reader::new(file, bytes)?;
         if has_checksum && checksum != digest {
             return Err(ReadError::Checksum);
@@ -65,7 +66,7 @@ impl<R: Read + Seek> Import<R> {
         {
             return Err(ReadError::NotEtcdSnapshot);
         }
-        // A changed name would read as an empty bucket, and so switch the users off.
+        // A bucket with a corrupt name would be read as empty, which could silently disable authentication.
         if let Some(name) = [LEASE, AUTH, USERS, ROLES]
             .into_iter()
             .find(|name| !has_checksum && !buckets.contains_key(name.as_bytes()))
@@ -80,12 +81,12 @@ impl<R: Read + Seek> Import<R> {
             digest,
         };
         import.tables = import.read_tables()?;
-        // A compaction may have left no version of the last revisions.
+        // Compaction may have removed every version of the latest revisions.
         let mut revision = import.tables.compacted.unwrap_or(1).max(1);
         let mut gap = None;
         import.for_each_record(KEY, |key, value| {
             let (main, ..) = read_revision(key)?;
-            // An empty record is a jump by `--bump-revision`.
+            // An empty record marks a revision jump from `--bump-revision`.
             if main.saturating_sub(revision) > 1 && !value.is_empty() {
                 gap.get_or_insert(main);
             }
@@ -99,10 +100,10 @@ impl<R: Read + Seek> Import<R> {
         Ok(import)
     }
 
-    /// Gives all versions in the order of their revisions, until `take` says that one cannot be by returning false.
+    /// Calls `visit` for each key version in revision order. `visit` returns false to reject a version as corrupt.
     ///
     /// # Errors
-    /// The first damage.
+    /// If the file is unreadable or corrupt.
     pub fn versions(mut self, mut visit: impl FnMut(Version) -> bool) -> Result<(), ReadError> {
         self.for_each_record(KEY, |key, value| {
             let version = Version::from_record(key, value)?;
@@ -139,7 +140,7 @@ impl<R: Read + Seek> Import<R> {
         Ok(messages)
     }
 
-    /// Gives the records of a bucket, if there is one; `take` returns none for a damaged record.
+    /// Calls `visit` for each record of a bucket, if the bucket exists. `visit` returns `None` for a corrupt record.
     fn for_each_record(
         &mut self,
         bucket: &'static str,

@@ -1,7 +1,7 @@
-//! etcd's snapshots, written and read: a bbolt file with etcd's buckets, and its SHA-256 behind it. Also the hashes that etcd
-//! takes of those buckets.
+//! Reads and writes etcd snapshots: a bbolt file with etcd's buckets, followed by its SHA-256. Also computes
+//! etcd's hashes of those buckets.
 //!
-//! Nothing here holds a file in memory, and all of it blocks.
+//! All I/O is blocking and streaming; no file is held in memory.
 #![forbid(unsafe_code)]
 
 mod error;

@@ -1,4 +1,4 @@
-//! What etcd keeps in its buckets.
+//! The record formats of etcd's buckets.
 //!
 //! ```text
 //! key        main revision 8, `_`, sub revision 8, and `t` for a delete  ->  mvccpb.KeyValue
@@ -9,7 +9,7 @@
 //! authRoles  name                                                        ->  authpb.Role
 //! ```
 //!
-//! Numbers are highest first. The other buckets describe the old cluster and its alarms, which a restore leaves behind.
+//! Integers are big-endian. The other buckets hold the old cluster's membership and alarms, which a restore discards.
 
 use berth_etcd3::auth::Permission;
 use berth_etcd3::kv::KeyValue;
@@ -22,7 +22,7 @@ pub(crate) const AUTH: &str = "auth";
 pub(crate) const USERS: &str = "authUsers";
 pub(crate) const ROLES: &str = "authRoles";
 
-/// etcd's tools expect these to be there.
+/// Buckets written empty, because etcd's tools expect them to exist.
 const EMPTY_BUCKETS: [&str; 4] = ["alarm", "cluster", "members", "members_removed"];
 
 pub(crate) const SCHEDULED_COMPACT_REV: &[u8] = b"scheduledCompactRev";
@@ -32,26 +32,26 @@ pub(crate) const AUTH_REVISION: &[u8] = b"authRevision";
 
 const TOMBSTONE: u8 = b't';
 
-/// A key of a bucket with its value.
+/// A key and value in a bucket.
 pub(crate) type Record = (Vec<u8>, Vec<u8>);
 
 /// One put or delete of a key.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Version {
-    /// The revision that made it.
+    /// The main revision of the change.
     pub main: i64,
-    /// Its place among the changes of that revision.
+    /// The sub revision: the change's position within its main revision.
     pub sub: i64,
-    /// Whether it is a delete, of which only the key counts.
+    /// Whether this is a delete, in which case only `kv.key` is meaningful.
     pub is_tombstone: bool,
-    /// The key as it was then.
+    /// The key-value pair at that revision.
     pub kv: KeyValue,
 }
 
-/// The versions of all keys at one moment.
+/// A point-in-time view of the MVCC history of all keys.
 pub trait History {
-    /// In the order of their revisions, and the same at every call. Of the versions up to the compaction there is one at most
-    /// for each key: its last, and a delete only if it was made at the compacted revision itself.
+    /// Yields versions in revision order, identically on every call. Up to the compacted revision, only each
+    /// key's last version appears, and a tombstone only if it is at exactly that revision.
     fn versions(&self) -> impl Iterator<Item = Version>;
 }
 
@@ -60,9 +60,9 @@ pub trait History {
 pub struct Tables {
     /// The revision of the last compaction, if there was one.
     pub compacted: Option<i64>,
-    /// The leases; their keys name them.
+    /// The leases. Each attached key stores its lease id.
     pub leases: Vec<Lease>,
-    /// Whether clients have to log in.
+    /// Whether authentication is enabled.
     pub is_auth_enabled: bool,
     /// The users.
     pub users: Vec<User>,
@@ -70,13 +70,13 @@ pub struct Tables {
     pub roles: Vec<Role>,
 }
 
-/// `leasepb.Lease`, without the time that was left at a checkpoint.
+/// `leasepb.Lease`, without the checkpointed remaining TTL.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct Lease {
-    /// Its id.
+    /// The lease id.
     #[prost(int64, tag = "1")]
     pub id: i64,
-    /// The seconds that were granted.
+    /// The granted TTL in seconds.
     #[prost(int64, tag = "2")]
     pub ttl: i64,
 }
@@ -84,13 +84,13 @@ pub struct Lease {
 /// `authpb.User`.
 #[derive(Clone, PartialEq, Message)]
 pub struct User {
-    /// Its name.
+    /// The user name.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// The hash of its password, by bcrypt.
+    /// The bcrypt password hash.
     #[prost(string, tag = "2")]
     pub password: String,
-    /// The names of its roles, sorted.
+    /// The user's role names, sorted.
     #[prost(string, repeated, tag = "3")]
     pub roles: Vec<String>,
     /// Absent before etcd 3.4.
@@ -109,16 +109,16 @@ pub struct UserOptions {
 /// `authpb.Role`.
 #[derive(Clone, PartialEq, Message)]
 pub struct Role {
-    /// Its name.
+    /// The role name.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// Its rights, sorted by their keys.
+    /// The role's permissions, sorted by key.
     #[prost(message, repeated, tag = "2")]
     pub permissions: Vec<Permission>,
 }
 
 impl Version {
-    /// What etcd stores for it.
+    /// Encodes this version as a record of etcd's `key` bucket.
     pub(crate) fn into_record(self) -> Record {
         let mut key = revision_key(self.main, self.sub);
         if !self.is_tombstone {
@@ -153,7 +153,7 @@ fn revision_key(main: i64, sub: i64) -> Vec<u8> {
     [&main.to_be_bytes()[..], b"_", &sub.to_be_bytes()].concat()
 }
 
-/// The main and the sub revision, and what follows them.
+/// Parses the main and sub revision, and returns them with the remaining bytes.
 pub(crate) fn read_revision(bytes: &[u8]) -> Option<(i64, i64, &[u8])> {
     let (main, rest) = bytes.split_first_chunk()?;
     let (sub, rest) = rest.strip_prefix(b"_")?.split_first_chunk()?;
@@ -162,7 +162,7 @@ pub(crate) fn read_revision(bytes: &[u8]) -> Option<(i64, i64, &[u8])> {
 }
 
 impl Tables {
-    /// All buckets but that of the keys, with their records in order.
+    /// All buckets except `key`, each with its records sorted.
     pub(crate) fn buckets(&self) -> Vec<(&'static str, Vec<Record>)> {
         let compacted = self.compacted.iter().flat_map(|compacted| {
             [FINISHED_COMPACT_REV, SCHEDULED_COMPACT_REV]
@@ -170,7 +170,7 @@ impl Tables {
         });
         let auth = vec![
             (AUTH_ENABLED.to_vec(), vec![u8::from(self.is_auth_enabled)]),
-            // etcd takes a token of revision 0 for none.
+            // etcd treats a token with auth revision 0 as no token.
             (AUTH_REVISION.to_vec(), 1_u64.to_be_bytes().to_vec()),
         ];
         let mut buckets = vec![

@@ -1,4 +1,4 @@
-//! Snapshots that etcd made, snapshots made here, and damaged ones.
+//! Tests with snapshots written by etcd, snapshots written by this crate, and corrupt ones.
 
 #[path = "../../../tests/fuzz/mutate.rs"]
 mod mutate;
@@ -65,7 +65,7 @@ fn reads_etcd_snapshots_and_matches_etcd_hashes() {
             [("cert", "app".into()), ("root", "root".into())]
         );
         assert_eq!(tables.roles[0].permissions[0].range_end[..], *b"app0", "{name}");
-        // What `etcdctl endpoint hashkv --rev` said, with 3.4.23 and with 3.5.1.
+        // Recorded from `etcdctl endpoint hashkv --rev` with etcd 3.4.23 and 3.5.1.
         for (at, hash) in [
             (7, 2_376_216_130),
             (8, 3_916_847_464),
@@ -81,7 +81,7 @@ fn reads_etcd_snapshots_and_matches_etcd_hashes() {
 
 #[test]
 fn trees_of_every_shape_round_trip() {
-    // With a leaf for each version, a branch is full at 99, and the one above it at about 99 times 98.
+    // With one version per leaf, a branch fills at 99 versions, and its parent at about 99 × 98.
     for count in [0, 1, 2, 98, 99, 100, 101, 197, 198, 199] {
         let versions = puts(count, |_| 2100);
         let file = write_snapshot(&Tables::default(), &versions);
@@ -109,7 +109,7 @@ fn full_hash_covers_the_tables() {
 
 #[test]
 fn errors_describe_the_corruption() {
-    // Its pages: two metas, the free list, three leaves of keys, their branch, and so on.
+    // Page order: two meta pages, the freelist, three key leaves, their branch, and so on.
     let file = write_snapshot(&Tables::default(), &puts(3, |_| 2100));
     let without_checksum = &file[..file.len() - 32];
     let error_of = |file: &[u8], skip| read(file, skip).unwrap_err().to_string();
@@ -120,13 +120,16 @@ fn errors_describe_the_corruption() {
     };
     let page = |number: usize| number * 4096;
     for (actual, expected) in [
-        (error_of(&[0; 4096], true), "it is no snapshot of etcd"),
-        (error_of(&[], true), "it is cut off: it has 0 of 80 bytes"),
+        (error_of(&[0; 4096], true), "the file is not an etcd snapshot"),
+        (error_of(&[], true), "the file is truncated: it has 0 of 80 bytes"),
         (
             error_of(&file[..page(5)], false),
-            "it is cut off: it has 20480 of",
+            "the file is truncated: it has 20480 of",
         ),
-        (error_of(without_checksum, false), "it has no checksum at its end"),
+        (
+            error_of(without_checksum, false),
+            "the file has no checksum at its end",
+        ),
         (
             error_with_byte(&file, page(4) + 100, 0),
             "the checksum at its end does not match",
@@ -145,11 +148,11 @@ fn errors_describe_the_corruption() {
         ),
         (
             error_with_byte(without_checksum, page(4) + 11, 9),
-            "page 4 is damaged: it has more elements than room",
+            "page 4 is damaged: its element table exceeds the page",
         ),
         (
             error_with_byte(without_checksum, page(4) + 31, 9),
-            "page 4 is damaged: an element lies outside",
+            "page 4 is damaged: an element has an invalid offset",
         ),
         (
             error_with_byte(without_checksum, page(4) + 39, 1),
@@ -213,7 +216,8 @@ fn fuzz_any_file_is_read_or_rejected() {
     for round in 0..rounds(2000) {
         let mut input = mutator.next();
         if !mutator.noise.once_in(4) {
-            // A change that moves the pages is refused at once; these hit the heads and tables of nodes.
+            // Mutations that shift pages are rejected immediately, so these overwrite node headers and
+            // element tables in place.
             let noise = &mut mutator.noise;
             input.clone_from(noise.pick(&seeds));
             for _ in 0..=noise.below(3) {
@@ -231,7 +235,7 @@ fn fuzz_any_file_is_read_or_rejected() {
                 assert!(versions.iter().all(|version| version.main <= revision));
                 valid += 1;
             }
-            Err(ReadError::Io(error)) => panic!("damage is blamed on the system: {error}"),
+            Err(ReadError::Io(error)) => panic!("corruption was reported as an I/O error: {error}"),
             Err(_) => rejected += 1,
         }
     }

@@ -1,4 +1,4 @@
-//! What a call shares with its connection: the bytes of its request, and the way to ask for a turn.
+//! State shared between a call and its connection: the buffered request body and the waker that schedules the stream.
 
 use bytes::Bytes;
 use futures_util::task::AtomicWaker;
@@ -10,11 +10,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 
-/// The streams of a connection that want a turn.
+/// The streams of a connection that have been woken and need polling.
 #[derive(Debug, Default)]
 pub(crate) struct RunQueue {
     streams: Mutex<Vec<u32>>,
-    /// The connection's task, while it sleeps.
+    /// The waker of the connection's task, while the task is idle.
     task: AtomicWaker,
 }
 
@@ -23,12 +23,12 @@ impl RunQueue {
         ready_streams.extend(lock(&self.streams).drain(..));
     }
 
-    /// The task runs, so what it queues itself need not wake it.
+    /// Unregisters the task's waker: the task is running, so streams that it queues itself need not wake it.
     pub(crate) fn clear_waker(&self) {
         self.task.take();
     }
 
-    /// Whether none wants a turn. If so, the next one wakes the task.
+    /// Registers the task's waker and returns whether the queue is empty. The next queued stream wakes the task.
     pub(crate) fn may_sleep(&self, task: &Waker) -> bool {
         self.task.register(task);
         self.is_empty()
@@ -39,7 +39,7 @@ impl RunQueue {
     }
 }
 
-/// One stream's end of the connection. It is the waker of the stream's call too.
+/// A stream's request buffer. It also serves as the waker of the stream's call.
 #[derive(Debug)]
 pub(crate) struct Inbox {
     stream: u32,
@@ -65,7 +65,7 @@ impl Inbox {
         })
     }
 
-    /// The stream's turn begins: what happens from now on needs another one.
+    /// Called before polling the stream, so that any later wake queues it again.
     pub(crate) fn clear_queued(&self) {
         self.is_queued.swap(false, Ordering::AcqRel);
     }
@@ -81,12 +81,13 @@ impl Inbox {
         }
     }
 
-    /// How many bytes the call has not taken yet.
+    /// The number of bytes that the call has not read yet.
     pub(crate) fn unread(&self) -> usize {
         lock(&self.unread).bytes.len()
     }
 
-    /// The stream is gone. A reader's waker is mostly this inbox itself, which would never be freed.
+    /// Called when the stream is dropped. Releases the reader's waker, which is usually this inbox and would
+    /// form a reference cycle.
     pub(crate) fn close(&self) {
         self.is_queued.store(true, Ordering::Release);
         self.deliver(&[], true);
@@ -106,7 +107,7 @@ impl Wake for Inbox {
     }
 }
 
-/// What the client sends in a call. It may send more as this is read.
+/// The request body of a call. Reading it opens the flow-control window for more.
 #[derive(Debug)]
 pub struct RequestBody(pub(crate) Arc<Inbox>);
 
@@ -127,7 +128,7 @@ impl http_body::Body for RequestBody {
             return Poll::Pending;
         }
         if !unread.is_last {
-            // The stream's next turn widens its window.
+            // Wake the stream so that it sends a WINDOW_UPDATE.
             self.0.wake_by_ref();
         }
         Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut unread.bytes).into()))))

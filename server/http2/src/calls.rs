@@ -1,4 +1,4 @@
-//! The open streams of a connection: their turns, and the windows in both directions (RFC 9113, 5.2).
+//! The open streams of a connection: scheduling, and flow control in both directions (RFC 9113, 5.2).
 
 use crate::Service;
 use crate::body::{Inbox, RequestBody, RunQueue};
@@ -16,32 +16,32 @@ use std::time::Duration;
 use tokio::task::coop::has_budget_remaining;
 use tokio::time::{Sleep, sleep};
 
-/// Calls at once on one connection; further ones wait in the client, unseen.
+/// Maximum concurrent calls per connection; the client queues any further ones.
 pub(crate) const MAX_CONCURRENT_CALLS: u16 = 10_000;
 
-/// Bytes of requests in flight on a connection. They are given back when they arrive: calls that wait for memory must not
-/// keep the window from those that have it.
+/// The connection's receive window. Credit is returned as data arrives, so that calls waiting for memory
+/// cannot starve calls that already have it.
 pub(crate) const CONNECTION_WINDOW: u32 = 1 << 20;
 
-/// Bytes that a call has not read yet. Its window begins small, and grows to this by what the call reads.
+/// Maximum receive window of a stream. The window starts small and grows by the amount that the call reads.
 const MAX_STREAM_WINDOW: u32 = CONNECTION_WINDOW / 2;
 
-/// A window is widened when it can grow by this much.
+/// The minimum credit for which a WINDOW_UPDATE is sent.
 const WINDOW_UPDATE_THRESHOLD: u32 = 32 << 10;
 
-/// While the short requests that are being worked on have more bytes, the connection's window is not widened.
+/// Connection WINDOW_UPDATEs are withheld while the small requests in progress total more than this.
 const MAX_PENDING_BYTES: usize = 4 << 20;
 
-/// An answer, or a connection between two looks, has moved when this much of it was sent.
+/// Bytes that a response, or a connection between two stall checks, must send to count as making progress.
 const PROGRESS_BYTES: usize = 16 << 10;
 
-/// One of the server's windows.
+/// A receive window, of the connection or of a stream.
 #[derive(Debug)]
 struct RecvWindow {
     size: u32,
-    /// Bytes that wait for their call.
+    /// Received bytes that the call has not read yet.
     unread: usize,
-    /// Bytes that can be given back.
+    /// Consumed bytes that can be returned to the client as window credit.
     consumed: usize,
 }
 
@@ -70,7 +70,7 @@ impl RecvWindow {
 
 enum CallState<S: Service> {
     Calling(S::Call),
-    /// With what is not sent of its last piece.
+    /// Sending the response; holds the unsent part of the current chunk.
     Responding(S::ResponseStream, Bytes),
 }
 
@@ -78,26 +78,27 @@ struct Stream<S: Service> {
     state: CallState<S>,
     inbox: Arc<Inbox>,
     recv_window: RecvWindow,
-    /// The client has sent all.
+    /// The client has sent END_STREAM.
     is_complete: bool,
-    /// What the client has granted beyond the initial window, less what was sent.
+    /// Window credit granted by the client beyond the initial window, minus the bytes sent.
     credit: i64,
-    /// It stands in [`Calls::send_queue`].
+    /// Whether the stream is in [`Calls::send_queue`].
     is_in_send_queue: bool,
-    /// The looks that have found a part of it unsent since it last moved.
+    /// The number of stall checks that found unsent data since the stream last made progress.
     stalled_checks: u32,
-    /// Bytes that were sent since then.
+    /// Bytes sent since the stream last counted as making progress.
     sent_since_progress: usize,
-    /// The bytes of its request so far, if it [ends by itself](Service::ends_by_itself).
+    /// Request bytes received so far, tracked only if the call [completes
+    /// independently](Service::completes_independently).
     request_bytes: Option<usize>,
     deadline: Option<Pin<Box<Sleep>>>,
 }
 
-/// What a stream waits for after its turn.
+/// The result of polling a stream.
 enum PollOutcome {
-    /// Its call, or its own window.
+    /// Waiting for the call or for the stream's send window.
     Pending,
-    /// Room in the output, or in the connection's window.
+    /// Waiting for space in the output buffer or in the connection's send window.
     NeedsCapacity,
     Finished,
 }
@@ -106,24 +107,24 @@ pub(crate) struct Calls<S: Service> {
     service: S,
     streams: BTreeMap<u32, Stream<S>>,
     pub(crate) queue: Arc<RunQueue>,
-    /// The streams that were taken from the queue and have not had their turn yet.
+    /// Streams taken from the run queue and not yet polled.
     ready_streams: VecDeque<u32>,
-    /// The streams that need room, which they get one after the other.
+    /// Streams waiting for send capacity, served in FIFO order.
     send_queue: VecDeque<u32>,
     recv_window: RecvWindow,
-    /// What the server may send: on the connection, and on a new stream.
+    /// The connection's send window, and the initial send window of a new stream.
     window: i64,
     initial_window: i64,
-    /// The initial window has grown, so any stream may be able to go on.
+    /// The initial window has grown, so any blocked stream may be able to resume.
     initial_window_grew: bool,
-    /// Bytes of answers that wait for a window or for room.
+    /// Response bytes waiting for window credit or output buffer space.
     unsent_bytes: usize,
-    /// Bytes of requests that no call has read yet.
+    /// Request bytes that the calls have not read yet.
     pub(crate) unread: usize,
     /// The sum of [`Stream::pending_bytes`].
     pending: usize,
     pub(crate) longest_stall: u32,
-    /// Bytes of answers that were sent since the last look.
+    /// Response bytes sent since the last stall check.
     sent: u64,
 }
 
@@ -155,13 +156,13 @@ impl<S: Service> Calls<S> {
         self.unsent_bytes > 0
     }
 
-    /// The bytes of those answers of which nothing was sent since the last call.
+    /// Runs a stall check. Returns the unsent bytes of responses that made no progress since the previous check.
     pub(crate) fn stalled_bytes(&mut self) -> usize {
         let has_sent = std::mem::take(&mut self.sent) >= PROGRESS_BYTES as u64;
         self.longest_stall = 0;
         let check = |stream: &mut Stream<S>| {
             let unsent = stream.unsent();
-            // One that waits behind others on a connection that moves is not stalled.
+            // A stream queued behind others is not stalled as long as the connection makes progress.
             let is_waiting = unsent > 0 && !(has_sent && stream.is_in_send_queue);
             stream.stalled_checks = if is_waiting { stream.stalled_checks + 1 } else { 0 };
             self.longest_stall = self.longest_stall.max(stream.stalled_checks.saturating_sub(1));
@@ -170,7 +171,7 @@ impl<S: Service> Calls<S> {
         self.streams.values_mut().filter_map(check).sum()
     }
 
-    /// Begins a call. It runs at the next turn, when all that came with its head is there.
+    /// Starts a call. It is first polled in the next run, after the frames that arrived with its headers are processed.
     pub(crate) fn open(
         &mut self,
         id: u32,
@@ -198,7 +199,7 @@ impl<S: Service> Calls<S> {
         self.streams.insert(id, stream);
     }
 
-    /// Hands a call more of its request, which took `length` bytes with its padding.
+    /// Delivers request data to a call. `length` is the flow-controlled size, including padding.
     pub(crate) fn deliver(
         &mut self,
         id: u32,
@@ -213,7 +214,7 @@ impl<S: Service> Calls<S> {
         }
         self.recv_window.consumed += length;
         match self.streams.get_mut(&id) {
-            // The client may not have heard of its end yet.
+            // The stream is closed, but the client may not know yet.
             None => {}
             Some(stream) if stream.is_complete => self.reset(id, Reason::StreamClosed, output),
             Some(stream) if !stream.recv_window.has_capacity(length) => {
@@ -233,19 +234,19 @@ impl<S: Service> Calls<S> {
         Ok(())
     }
 
-    /// The client lets the server send more on the connection.
+    /// Handles a WINDOW_UPDATE for the connection.
     pub(crate) fn grant(&mut self, bytes: u32) -> Result<(), Violation> {
         self.window += i64::from(bytes);
         if bytes == 0 {
-            Err(Reason::Protocol.violation("a window is widened by nothing"))
+            Err(Reason::Protocol.violation("WINDOW_UPDATE has a zero increment"))
         } else if self.window > MAX_31_BITS.into() {
-            Err(Reason::FlowControl.violation("the connection's window has more than 2 GiB"))
+            Err(Reason::FlowControl.violation("the connection's window exceeds 2 GiB"))
         } else {
             Ok(())
         }
     }
 
-    /// The same for one stream.
+    /// Handles a WINDOW_UPDATE for a stream.
     pub(crate) fn grant_stream(&mut self, id: u32, bytes: u32, output: &mut Output) {
         let Some(stream) = self.streams.get_mut(&id) else {
             return;
@@ -265,14 +266,14 @@ impl<S: Service> Calls<S> {
         self.initial_window = bytes.into();
     }
 
-    /// Ends a stream and tells the client why.
+    /// Closes a stream and sends RST_STREAM with the error code.
     pub(crate) fn reset(&mut self, id: u32, reason: Reason, output: &mut Output) {
         if self.close(id) {
             output.reset(id, reason);
         }
     }
 
-    /// Drops a stream's call. False if it had ended before.
+    /// Drops a stream's call. Returns false if the stream was already closed.
     pub(crate) fn close(&mut self, id: u32) -> bool {
         let Some(stream) = self.streams.remove(&id) else {
             return false;
@@ -280,30 +281,31 @@ impl<S: Service> Calls<S> {
         self.unread -= stream.recv_window.unread;
         self.pending -= stream.pending_bytes();
         self.unsent_bytes -= stream.unsent();
-        // A client that grants nothing and cancels its calls would make the line grow for ever.
+        // Prune closed streams, or a client that grants no credit and cancels its calls would grow the send
+        // queue without limit.
         if self.send_queue.len() > 2 * self.streams.len() {
             self.send_queue.retain(|id| self.streams.contains_key(id));
         }
         true
     }
 
-    /// Whether a stream could go on.
+    /// Whether any stream can make progress.
     pub(crate) fn can_run(&self, output: &Output) -> bool {
         !self.ready_streams.is_empty() || self.can_send(output) || !self.queue.is_empty()
     }
 
-    /// Whether streams wait for room that there is.
+    /// Whether streams are waiting to send and capacity is available.
     fn can_send(&self, output: &Output) -> bool {
         !self.send_queue.is_empty() && self.window > 0 && output.free_space() > 0
     }
 
-    /// Gives one turn to each stream that wants one. Those that were woken go first, so a short answer does not wait for long ones.
+    /// Polls each ready stream. Newly woken streams go first, so that a short response does not wait behind long ones.
     pub(crate) fn run(&mut self, output: &mut Output) {
         if std::mem::take(&mut self.initial_window_grew) {
             self.streams.values().for_each(Stream::resume);
         }
         self.queue.move_to(&mut self.ready_streams);
-        // Once the task has had its share of the runtime, a call could only ask for another turn.
+        // Once Tokio's cooperative budget is exhausted, a polled call would only reschedule itself.
         while has_budget_remaining()
             && let Some(id) = self.ready_streams.pop_front()
         {
@@ -343,7 +345,7 @@ impl<S: Service> Calls<S> {
         }
         match turn {
             PollOutcome::Finished if stream.is_complete => drop(self.close(id)),
-            // The client need not send the rest.
+            // The response is complete, so the client need not send the rest of the request.
             PollOutcome::Finished => self.reset(id, Reason::NoError, output),
             PollOutcome::Pending => stream.send_window_update(id, output),
             PollOutcome::NeedsCapacity => {
@@ -363,7 +365,8 @@ impl<S: Service> Stream<S> {
         }
     }
 
-    /// The bytes of a whole request without an answer. A longer one may wait for memory that an incomplete one holds.
+    /// The size of a small, fully received request that has no response yet. Larger ones are excluded: they
+    /// may be waiting for memory that an incomplete request holds.
     fn pending_bytes(&self) -> usize {
         let is_pending = self.is_complete && matches!(self.state, CallState::Calling(_));
         self.request_bytes
@@ -378,15 +381,15 @@ impl<S: Service> Stream<S> {
         }
     }
 
-    /// Its window has grown.
+    /// Wakes the stream after its send window has grown, if it has unsent data.
     fn resume(&self) {
         if self.unsent() > 0 {
             self.inbox.wake_by_ref();
         }
     }
 
-    /// Lets the call go on, and sends of its answer what there is room for. An answer is asked for its next piece only when the
-    /// last one is sent.
+    /// Polls the call and sends as much of its response as the windows and output buffer allow. The next
+    /// chunk is requested only after the previous one is sent.
     fn drive(&mut self, id: u32, initial_window: i64, window: &mut i64, output: &mut Output) -> PollOutcome {
         let waker = Waker::from(Arc::clone(&self.inbox));
         let context = &mut Context::from_waker(&waker);
@@ -441,7 +444,7 @@ impl<S: Service> Stream<S> {
                         (self.sent_since_progress, self.stalled_checks) = (0, 0);
                     }
                     if unsent.is_empty() {
-                        // An empty rest would keep its piece's memory.
+                        // An empty `Bytes` would still keep the chunk's allocation alive.
                         *unsent = Bytes::new();
                     }
                     let count = count.cast_signed() as i64;

@@ -1,4 +1,4 @@
-//! A session on a socket: read, give the calls their turns, write.
+//! Drives an HTTP/2 session on a socket: read, poll the calls, write.
 
 use crate::Service;
 use crate::frame::Violation;
@@ -9,28 +9,28 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// What is read at a time. The buffer is on the stack, so an idle connection has none.
+/// The read buffer size. The buffer is on the stack, so an idle connection holds none.
 const READ_BYTES: usize = 32 << 10;
 
-/// After so many rounds other connections get their turn.
+/// Read-poll-write iterations before yielding to other connections.
 const MAX_ITERATIONS_PER_POLL: usize = 4;
 
-/// Why a connection has ended.
+/// The error that closed a connection.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The socket failed.
     #[error(transparent)]
     Socket(#[from] io::Error),
-    /// The client broke the protocol.
+    /// The client violated the protocol.
     #[error(transparent)]
     Client(#[from] Violation),
 }
 
-/// A client's connection from its preface on. As a future it serves it to its end.
+/// A client's HTTP/2 connection, starting at the preface. The future serves it until it closes.
 pub struct Connection<I, S: Service> {
     socket: I,
     session: Box<Session<S>>,
-    /// The socket may still hold bytes that it has taken, as one with TLS does.
+    /// The socket may still be buffering written bytes, as a TLS stream does.
     needs_flush: bool,
 }
 
@@ -45,7 +45,7 @@ impl<I, S: Service> std::fmt::Debug for Connection<I, S> {
 }
 
 impl<I, S: Service> Connection<I, S> {
-    /// Nothing is read or written until it is polled.
+    /// Creates the connection. No I/O happens until it is polled.
     pub fn new(socket: I, service: S) -> Connection<I, S> {
         Connection {
             socket,
@@ -54,47 +54,48 @@ impl<I, S: Service> Connection<I, S> {
         }
     }
 
-    /// Tells the client to begin no more calls. The connection ends with the last of those that have begun.
+    /// Starts a graceful shutdown with GOAWAY. The connection closes when the calls in progress have finished.
     pub fn shut_down(&mut self) {
         self.session.start_shutdown();
     }
 
-    /// The memory that it holds beside that of its calls. A poll adds little to it, and the caller has to bound it.
+    /// Memory buffered by the connection, excluding its calls. Each poll adds only a little; the caller must
+    /// enforce a limit.
     pub fn buffered_bytes(&self) -> usize {
         self.session.buffered_bytes()
     }
 
-    /// For how many calls of [`Connection::stalled_bytes`] in a row some answer has not moved.
+    /// The longest run of consecutive [`Connection::stalled_bytes`] checks in which a response made no progress.
     pub fn longest_stall(&self) -> u32 {
         self.session.calls.longest_stall
     }
 
-    /// Whether answers wait for the client.
+    /// Whether any response data is waiting for the client to accept it.
     pub fn has_unsent_responses(&self) -> bool {
         self.session.calls.has_unsent_responses()
     }
 
-    /// The bytes of those answers of which the client has taken nothing since the last call.
+    /// Runs a stall check. Returns the unsent bytes of responses that made no progress since the previous check.
     pub fn stalled_bytes(&mut self) -> usize {
         self.session.calls.stalled_bytes()
     }
 }
 
 impl<I: AsyncRead + AsyncWrite + Unpin, S: Service> Connection<I, S> {
-    /// Reads once. False if the client has left.
+    /// Reads from the socket once. Returns false at EOF.
     fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<Result<bool, Error>> {
         let mut buffer = [MaybeUninit::uninit(); READ_BYTES];
         let mut buffer = ReadBuf::uninit(&mut buffer);
         ready!(Pin::new(&mut self.socket).poll_read(context, &mut buffer))?;
         if let Err(violation) = self.session.receive(buffer.filled()) {
-            // Nobody waits for such a client to take the reason.
+            // Send the GOAWAY on a best-effort basis; do not wait for a misbehaving client to read it.
             drop(self.poll_write(context));
             return Poll::Ready(Err(violation.into()));
         }
         Poll::Ready(Ok(!buffer.filled().is_empty()))
     }
 
-    /// Sends all that waits.
+    /// Writes and flushes all buffered output.
     fn poll_write(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let output = &mut self.session.output;
         while !output.unsent().is_empty() {
@@ -118,7 +119,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin, S: Service> Future for Connection<I, S> 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
         let this = self.get_mut();
         this.session.calls.queue.clear_waker();
-        // What is left from the last time goes first: many calls would use up the task's share again.
+        // Write leftover output first, since polling many calls could exhaust the task's cooperative budget again.
         let _ = this.poll_write(context)?;
         let mut is_drained = false;
         for _ in 0..MAX_ITERATIONS_PER_POLL {

@@ -1,16 +1,16 @@
-//! Frames and their numbers (RFC 9113, 4.1, 6 and 7).
+//! HTTP/2 frames and protocol constants (RFC 9113, 4.1, 6 and 7).
 
-/// The bytes with which a client begins.
+/// The client connection preface.
 pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// Three bytes of length, the type, the flags, four bytes for the stream.
+/// Frame header size: length (3 bytes), type, flags and stream id (4 bytes).
 pub(crate) const FRAME_HEADER_BYTES: usize = 9;
-/// The longest payload in both directions, which every peer has to take.
+/// Maximum frame payload in both directions; every peer must accept this size.
 pub(crate) const MAX_PAYLOAD: usize = 16 << 10;
 
-/// The window of a connection and of a stream until a peer says otherwise.
+/// The default flow-control window of a connection or stream.
 pub(crate) const DEFAULT_WINDOW: u32 = 65_535;
-/// The largest window, and the largest number of a stream.
+/// The maximum window size and the maximum stream id.
 pub(crate) const MAX_31_BITS: u32 = u32::MAX >> 1;
 
 pub(crate) mod kind {
@@ -43,7 +43,7 @@ pub(crate) mod setting {
     pub(crate) const MAX_HEADER_LIST_SIZE: u16 = 6;
 }
 
-/// Why a stream or a connection ends.
+/// An HTTP/2 error code for RST_STREAM or GOAWAY.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reason {
     NoError = 0,
@@ -57,7 +57,7 @@ pub(crate) enum Reason {
     Http11Required = 13,
 }
 
-/// The client has broken the protocol, so its connection ends.
+/// A protocol violation by the client, which closes the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct Violation {
@@ -82,7 +82,7 @@ pub(crate) struct Frame<'a> {
 }
 
 impl<'a> Frame<'a> {
-    /// Takes the first frame out of some bytes, if all of it is there.
+    /// Parses and consumes the first frame in `bytes`, if it is complete.
     pub(crate) fn parse(bytes: &mut &'a [u8]) -> Result<Option<Frame<'a>>, Violation> {
         let Some((&[high, middle, low, kind, flags, stream @ ..], rest)) =
             bytes.split_first_chunk::<FRAME_HEADER_BYTES>()
@@ -91,7 +91,7 @@ impl<'a> Frame<'a> {
         };
         let length = usize::from_be_bytes([0, 0, 0, 0, 0, high, middle, low]);
         if length > MAX_PAYLOAD {
-            return Err(Reason::FrameSize.violation("a frame has more than 16 KiB"));
+            return Err(Reason::FrameSize.violation("a frame exceeds 16 KiB"));
         }
         let Some((payload, rest)) = rest.split_at_checked(length) else {
             return Ok(None);
@@ -109,7 +109,7 @@ impl<'a> Frame<'a> {
         self.flags & flag != 0
     }
 
-    /// The payload of a type that has a fixed length.
+    /// The payload of a fixed-length frame type.
     pub(crate) fn fixed_payload<const N: usize>(&self) -> Result<[u8; N], Violation> {
         self.payload.try_into().map_err(|_| WRONG_LENGTH)
     }
@@ -139,7 +139,7 @@ impl<'a> Frame<'a> {
     }
 }
 
-/// A number of 31 bits; the first bit is reserved.
+/// Reads a big-endian 31-bit integer, ignoring the reserved top bit.
 pub(crate) fn read_u31(bytes: [u8; 4]) -> u32 {
     u32::from_be_bytes(bytes) & MAX_31_BITS
 }

@@ -1,16 +1,16 @@
-//! The head of a request, field by field.
+//! Collects and validates a request's header fields.
 
 use crate::frame::Reason;
 use crate::hpack;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use std::time::Duration;
 
-/// The longest head, as HPACK counts. So it has at most 512 fields.
+/// Maximum header list size, by HPACK's accounting. This allows at most 512 fields.
 pub(crate) const MAX_HEADER_LIST_BYTES: u16 = 16 << 10;
 
 pub(crate) const CONTENT_TYPE: &[u8] = b"application/grpc";
 
-/// Why a request is no call.
+/// Why a request's headers are not a valid gRPC call.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum HeaderError {
     TooLong,
@@ -20,7 +20,7 @@ pub(crate) enum HeaderError {
 #[derive(Debug, Default)]
 pub(crate) struct RequestHeaders {
     path: Option<String>,
-    /// All fields but those that the protocols define for each call: most calls have no others, and so allocate nothing here.
+    /// All fields except the standard HTTP/2 and gRPC ones. Most calls have none, so this rarely allocates.
     metadata: HeaderMap,
     pub(crate) timeout: Option<Duration>,
     is_grpc: bool,
@@ -44,7 +44,8 @@ impl RequestHeaders {
                 self.is_malformed |= self.timeout.is_none();
             }
             b"content-type" => self.is_grpc = value.starts_with(CONTENT_TYPE),
-            // The authority is not checked: etcd's Go client 3.4 sends a whole URL there, and 3.5.0 `#initially=[…]`.
+            // `:authority` is not validated: etcd's Go client 3.4 sends a whole URL in it, and 3.5.0 sends
+            // `#initially=[…]`.
             b":authority" | b":method" | b":scheme" => {}
             b"te" | b"user-agent" | b"content-length" | b"grpc-accept-encoding" => {}
             _ => match (HeaderName::from_lowercase(name), HeaderValue::from_bytes(value)) {
@@ -54,7 +55,7 @@ impl RequestHeaders {
         }
     }
 
-    /// The path and the metadata.
+    /// Validates the headers and returns the call's path and metadata.
     pub(crate) fn into_call(self) -> Result<(String, HeaderMap), HeaderError> {
         if self.bytes > usize::from(MAX_HEADER_LIST_BYTES) {
             return Err(HeaderError::TooLong);
@@ -68,7 +69,7 @@ impl RequestHeaders {
     }
 }
 
-/// The value of `grpc-timeout`: up to eight digits and a unit.
+/// Parses a `grpc-timeout` value: up to eight digits and a unit.
 pub fn parse_timeout(value: &[u8]) -> Option<Duration> {
     let (unit, digits) = value.split_last()?;
     let count: u64 = str::from_utf8(digits).ok()?.parse::<u32>().ok()?.into();

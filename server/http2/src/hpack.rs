@@ -6,16 +6,17 @@ mod table;
 use table::Table;
 pub(crate) use table::{TABLE_BYTES, field_size};
 
-/// Reads the blocks of one connection, each of which may refer to earlier ones.
+/// Decodes the header blocks of one connection. Blocks can refer to earlier ones through the dynamic table.
 #[derive(Debug, Default)]
 pub(crate) struct Decoder {
     table: Table,
-    /// Where a name and a value in Huffman's code are spelt out.
+    /// Scratch buffers for a Huffman-decoded name and value.
     scratch: [Vec<u8>; 2],
 }
 
 impl Decoder {
-    /// Hands over each name and value. None if the block is damaged; no later one can be read then.
+    /// Calls `on_field` for each name and value. Returns `None` if the block is malformed, after which no
+    /// later block can be decoded.
     pub(crate) fn decode(&mut self, mut block: &[u8], mut on_field: impl FnMut(&[u8], &[u8])) -> Option<()> {
         while block.first().is_some_and(|first| first.leading_zeros() == 2) {
             self.table.resize(decode_integer(&mut block, 5)?)?;
@@ -46,7 +47,7 @@ impl Decoder {
     }
 }
 
-/// Takes a number that begins in the low `bits` of a byte. None if it is cut off or takes more than five bytes.
+/// Decodes an HPACK integer with a `bits`-bit prefix. `None` if it is truncated or longer than five bytes.
 fn decode_integer(block: &mut &[u8], bits: u32) -> Option<usize> {
     let prefix_max = (1 << bits) - 1;
     let mut number = usize::from(*block.split_off_first()?) & prefix_max;
@@ -75,15 +76,15 @@ fn decode_string<'a, 'b: 'a>(block: &mut &'b [u8], scratch: &'a mut Vec<u8>) -> 
     Some(scratch)
 }
 
-/// How a field that is spelt out begins.
+/// The first byte of a literal header field.
 #[derive(Clone, Copy)]
 pub(crate) enum Literal {
-    /// It enters the client's table.
+    /// With incremental indexing: the field is added to the client's dynamic table.
     Indexed = 0x40,
     NotIndexed = 0,
 }
 
-/// Adds a field, with name and value as they are.
+/// Appends a literal header field, without Huffman coding.
 pub(crate) fn encode(literal: Literal, name: &[u8], value: &[u8], block: &mut Vec<u8>) {
     block.push(literal as u8);
     for text in [name, value] {
@@ -111,7 +112,7 @@ mod tests {
         Some(fields.join(" "))
     }
 
-    /// RFC 7541, C.4.
+    /// The examples from RFC 7541, C.4.
     #[test]
     fn later_blocks_refer_to_earlier_ones() {
         let mut decoder = Decoder::default();
@@ -132,7 +133,7 @@ mod tests {
         for (block, fields) in blocks {
             assert_eq!(decode(&mut decoder, block).as_deref(), Some(fields));
         }
-        // A table of 54 bytes holds only the last of them.
+        // A 54-byte dynamic table holds only the newest entry.
         assert_eq!(
             decode(&mut decoder, b"\x3f\x17\xbe").as_deref(),
             Some("custom-key=custom-value")

@@ -1,8 +1,8 @@
-//! The server's side of HTTP/2 (RFC 9113), as far as gRPC needs it. All calls of a connection run in the connection's own task;
-//! `docs/adr/0021-grpc-without-hyper.md` says why.
+//! An HTTP/2 server (RFC 9113), limited to what gRPC needs. All calls of a connection run in that
+//! connection's task; see `docs/adr/0021-grpc-without-hyper.md`.
 //!
 //! ```text
-//!   socket ──► connection ──► session ──► head, hpack     frames in
+//!   socket ──► connection ──► session ──► headers, hpack  frames in
 //!                  ▲             │
 //!                  │           calls ──► body ──► service
 //!                  └── output ◄──┘                        frames out
@@ -28,17 +28,19 @@ use bytes::Bytes;
 use futures_util::Stream;
 use http::HeaderMap;
 
-/// What answers the calls of a connection.
+/// Handles the gRPC calls of a connection.
 pub trait Service {
-    /// Messages with their length in front, cut anywhere. The end of the stream is the status OK.
+    /// Length-prefixed gRPC messages, in arbitrary chunks. The end of the stream means status OK.
     type ResponseStream: Stream<Item = Result<Bytes, Status>> + Unpin;
-    /// A call until its answer begins.
+    /// The future that resolves when the response starts.
     type Call: Future<Output = Result<Self::ResponseStream, Status>> + Unpin;
 
-    /// Begins a call. If the client cancels it or leaves, or its `grpc-timeout` passes, the call or its answer is dropped.
+    /// Starts a call. The call or its response is dropped if the client cancels or disconnects, or
+    /// `grpc-timeout` expires.
     fn call(&self, path: &str, metadata: HeaderMap, body: RequestBody) -> Self::Call;
 
-    /// Whether calls of this path end without waiting for other calls. While many of them are open, the client has to wait.
+    /// Whether calls to this path complete without waiting for other calls. While many are in progress, flow
+    /// control throttles the client.
     fn completes_independently(&self, _path: &str) -> bool {
         false
     }

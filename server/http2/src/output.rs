@@ -1,4 +1,4 @@
-//! The frames that wait for the socket.
+//! The buffer of outgoing frames.
 
 use crate::frame::{FRAME_HEADER_BYTES, MAX_PAYLOAD, Reason, flag, kind};
 use crate::headers::CONTENT_TYPE;
@@ -6,27 +6,27 @@ use crate::hpack::{self, Literal};
 use berth_grpc::Status;
 use http::HeaderMap;
 
-/// Calls add their answers until this much waits.
+/// Calls may add response data until this much is buffered.
 const MAX_RESPONSE_BUFFER_BYTES: usize = 128 << 10;
-/// With this much the client is not read any more: each of its pings would add an answer.
+/// With this much buffered, the server stops reading from the client, since each PING would add an ACK.
 const MAX_BUFFER_BYTES: usize = 2 * MAX_RESPONSE_BUFFER_BYTES;
-/// A larger buffer is given back when it is empty.
+/// An empty buffer with a larger capacity is freed.
 const MAX_IDLE_CAPACITY: usize = 4 << 10;
 
-/// In HPACK: `:status: 200`, a table without room, and the first entry of a dynamic table.
+/// HPACK encodings of `:status: 200`, a table size update to zero, and the newest dynamic table entry.
 const STATUS_200: u8 = 0x80 | 8;
 const TABLE_SIZE_ZERO: u8 = 0x20;
 const NEWEST_ENTRY: u8 = 0x80 | 62;
 
-/// What the client's table holds. Only two fields ever enter it, which all answers have.
+/// The contents of the client's HPACK dynamic table. The server adds only two fields, which all responses share.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum PeerTableState {
     #[default]
     Empty,
     ContentType,
-    /// `grpc-status: 0` too, as the newer one.
+    /// `content-type` and, as the newer entry, `grpc-status: 0`.
     Both,
-    /// The client has made its table smaller, and waits to hear that it is not used any more.
+    /// The client reduced its table size, and the server has yet to send the size update that disables the table.
     Shrunk,
     Unused,
 }
@@ -34,10 +34,10 @@ enum PeerTableState {
 #[derive(Debug, Default)]
 pub(crate) struct Output {
     bytes: Vec<u8>,
-    /// How many of them the socket has taken.
+    /// The number of buffered bytes already written to the socket.
     sent: usize,
     peer_table: PeerTableState,
-    /// Where a block of fields is put together.
+    /// Scratch buffer for building a header block.
     block: Vec<u8>,
 }
 
@@ -50,7 +50,7 @@ impl Output {
         self.bytes.capacity()
     }
 
-    /// The socket has taken some bytes.
+    /// Records that `count` bytes were written to the socket.
     pub(crate) fn advance(&mut self, count: usize) {
         self.sent += count;
         if self.sent == self.bytes.len() {
@@ -59,14 +59,14 @@ impl Output {
         }
     }
 
-    /// Nothing is about to be sent.
+    /// Frees a large, empty buffer when the connection goes idle.
     pub(crate) fn shrink_if_idle(&mut self) {
         if self.bytes.is_empty() && self.bytes.capacity() > MAX_IDLE_CAPACITY {
             self.bytes = Vec::new();
         }
     }
 
-    /// How many more bytes of answers it takes.
+    /// The remaining buffer space for response data.
     pub(crate) fn free_space(&self) -> usize {
         MAX_RESPONSE_BUFFER_BYTES.saturating_sub(self.bytes.len())
     }
@@ -95,7 +95,7 @@ impl Output {
         self.frame(kind::RST_STREAM, 0, stream, &(reason as u32).to_be_bytes());
     }
 
-    /// Lets the client send more on a stream, or with 0 on the connection.
+    /// Sends a WINDOW_UPDATE for a stream, or for the connection if `stream` is 0.
     pub(crate) fn window_update(&mut self, stream: u32, bytes: u32) {
         self.frame(kind::WINDOW_UPDATE, 0, stream, &bytes.to_be_bytes());
     }
@@ -109,17 +109,17 @@ impl Output {
         self.frame(kind::GOAWAY, 0, 0, &payload.concat());
     }
 
-    /// The client has less room for its table than HPACK begins with.
+    /// Stops using the dynamic table, because the client set its size below the HPACK default.
     pub(crate) fn disable_dynamic_table(&mut self) {
         self.peer_table = PeerTableState::Shrunk;
     }
 
-    /// The head of an answer with messages.
+    /// Sends the response headers that precede the messages.
     pub(crate) fn send_headers(&mut self, stream: u32) {
         self.send_header_block(stream, 0, Output::add_response_headers);
     }
 
-    /// The trailers of an answer with messages.
+    /// Sends the trailers that follow the messages.
     pub(crate) fn trailers(&mut self, stream: u32, end: Result<(), Status>) {
         self.send_header_block(stream, flag::END_STREAM, |output| {
             match (end, output.peer_table) {
@@ -133,7 +133,7 @@ impl Output {
         });
     }
 
-    /// An answer without messages has its status in its head.
+    /// Sends a trailers-only response, which has a status and no messages.
     pub(crate) fn fail(&mut self, stream: u32, status: Status) {
         self.send_header_block(stream, flag::END_STREAM, |output| {
             output.add_response_headers();
@@ -168,7 +168,7 @@ impl Output {
         }
     }
 
-    /// Sends a block of fields, in as many frames as it needs.
+    /// Sends a header block as a HEADERS frame and any CONTINUATION frames needed.
     fn send_header_block(&mut self, stream: u32, flags: u8, add: impl FnOnce(&mut Output)) {
         self.block.clear();
         if self.peer_table == PeerTableState::Shrunk {

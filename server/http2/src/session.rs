@@ -1,4 +1,4 @@
-//! What each frame of the client means.
+//! Handles the frames received from the client.
 
 use crate::Service;
 use crate::calls::{CONNECTION_WINDOW, Calls, MAX_CONCURRENT_CALLS};
@@ -11,22 +11,23 @@ use crate::hpack::{Decoder, TABLE_BYTES};
 use crate::output::Output;
 use berth_grpc::{Code, Status};
 
-/// The frames of one head, in bytes. A head between [`MAX_HEADER_LIST_BYTES`] and this fails its call; a longer one ends the connection.
+/// Maximum total frame bytes of one header block. A block between [`MAX_HEADER_LIST_BYTES`] and this fails
+/// its call; a larger one closes the connection.
 const MAX_HEADER_BLOCK_BYTES: usize = 128 << 10;
 
-/// The ping behind the first GOAWAY. When it is answered, no new call is on its way any more.
+/// Payload of the PING sent after the first GOAWAY. Its ACK proves that no new call is still in flight.
 const SHUTDOWN_PING: [u8; 8] = *b"farewell";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     Open,
-    /// The client was told to begin no more calls.
+    /// The first GOAWAY was sent: the client must start no new calls.
     GoAwaySent,
-    /// The client was told its last call.
+    /// The final GOAWAY was sent with this last stream id.
     Closing(u32),
 }
 
-/// A block of fields of which more frames are to come.
+/// A header block that awaits CONTINUATION frames.
 struct PartialHeaderBlock {
     stream: u32,
     is_last: bool,
@@ -38,12 +39,12 @@ pub(crate) struct Session<S: Service> {
     pub(crate) calls: Calls<S>,
     pub(crate) output: Output,
     decoder: Decoder,
-    /// What has not come of the preface yet.
+    /// The part of the preface not yet received.
     preface: &'static [u8],
-    /// The beginning of a frame.
+    /// The bytes of an incomplete frame.
     partial: Vec<u8>,
     block: Option<PartialHeaderBlock>,
-    /// The highest stream that the client has begun.
+    /// The highest stream id that the client has opened.
     last_stream: u32,
     phase: Phase,
 }
@@ -70,7 +71,7 @@ impl<S: Service> Session<S> {
         }
     }
 
-    /// Tells the client to begin no more calls (RFC 9113, 6.8).
+    /// Starts a graceful shutdown with GOAWAY and PING (RFC 9113, 6.8).
     pub(crate) fn start_shutdown(&mut self) {
         if self.phase == Phase::Open {
             self.phase = Phase::GoAwaySent;
@@ -79,18 +80,18 @@ impl<S: Service> Session<S> {
         }
     }
 
-    /// The bytes in its buffers, and those of requests that no call has read yet.
+    /// The bytes in the session's buffers, plus request bytes that calls have not read yet.
     pub(crate) fn buffered_bytes(&self) -> usize {
         let block = self.block.as_ref().map_or(0, |block| block.bytes.len());
         self.calls.unread + self.output.capacity() + self.partial.len() + block
     }
 
-    /// Whether the last call has ended.
+    /// Whether shutdown is complete: the final GOAWAY was sent and no calls remain.
     pub(crate) fn is_finished(&self) -> bool {
         matches!(self.phase, Phase::Closing(_)) && self.calls.count() == 0
     }
 
-    /// Takes the next bytes of the client, wherever they were cut. After a failure the output ends with its reason.
+    /// Processes bytes from the client, split at any point. On a protocol violation, queues a GOAWAY with the error.
     pub(crate) fn receive(&mut self, bytes: &[u8]) -> Result<(), Violation> {
         self.process_bytes(bytes).inspect_err(|violation| {
             let last = match self.phase {
@@ -106,7 +107,7 @@ impl<S: Service> Session<S> {
             && let Some(byte) = bytes.split_off_first()
         {
             if byte != expected {
-                return Err(Reason::Protocol.violation("the connection does not begin as one of HTTP/2"));
+                return Err(Reason::Protocol.violation("invalid HTTP/2 connection preface"));
             }
             self.preface = &self.preface[1..];
         }
@@ -117,7 +118,7 @@ impl<S: Service> Session<S> {
         }
         joined.extend_from_slice(bytes);
         let rest = self.handle_complete_frames(&joined)?;
-        // A frame that comes byte by byte is not copied anew for each.
+        // Reuse the buffer, so that a frame arriving byte by byte is not copied again for each byte.
         self.partial = if rest.len() == joined.len() {
             joined
         } else {
@@ -126,7 +127,7 @@ impl<S: Service> Session<S> {
         Ok(())
     }
 
-    /// Takes the frames that are whole, and gives the rest.
+    /// Handles all complete frames and returns the remaining bytes.
     fn handle_complete_frames<'a>(&mut self, mut bytes: &'a [u8]) -> Result<&'a [u8], Violation> {
         while let Some(frame) = Frame::parse(&mut bytes)? {
             self.handle_frame(frame)?;
@@ -168,11 +169,11 @@ impl<S: Service> Session<S> {
             (kind::SETTINGS, 0) => self.handle_settings(frame)?,
             (kind::PING, 0) => self.handle_ping(frame)?,
             (kind::PRIORITY, 1..) => drop(frame.fixed_payload::<5>()?),
-            // The client closes the connection when its calls have ended.
+            // Ignore GOAWAY: the client closes the connection once its calls finish.
             (kind::GOAWAY, 0) => {}
             (kind::PUSH_PROMISE, _) => return Err(Reason::Protocol.violation("a client cannot push")),
             (..=kind::CONTINUATION, _) => {
-                return Err(Reason::Protocol.violation("a frame names a stream on which it cannot come"));
+                return Err(Reason::Protocol.violation("frame type is not allowed on this stream"));
             }
             // Extensions are ignored.
             _ => {}
@@ -182,12 +183,12 @@ impl<S: Service> Session<S> {
 
     fn continue_block(&mut self, mut block: PartialHeaderBlock, frame: Frame<'_>) -> Result<(), Violation> {
         if (frame.kind, frame.stream) != (kind::CONTINUATION, block.stream) {
-            return Err(Reason::Protocol.violation("another frame comes in the middle of a head"));
+            return Err(Reason::Protocol.violation("expected a CONTINUATION frame"));
         }
         block.bytes.extend_from_slice(frame.payload);
         block.frames += 1;
         if block.bytes.len() + block.frames * FRAME_HEADER_BYTES > MAX_HEADER_BLOCK_BYTES {
-            return Err(Reason::EnhanceYourCalm.violation("a head has more than 128 KiB"));
+            return Err(Reason::EnhanceYourCalm.violation("header block exceeds 128 KiB"));
         }
         if frame.has_flag(flag::END_HEADERS) {
             return self.handle_headers(block.stream, &block.bytes, block.is_last);
@@ -197,13 +198,13 @@ impl<S: Service> Session<S> {
     }
 
     fn handle_headers(&mut self, stream: u32, block: &[u8], is_last: bool) -> Result<(), Violation> {
-        // Also the fields that nobody wants change the table.
+        // Decode even a block that will be discarded, because it updates the HPACK table.
         let mut headers = RequestHeaders::default();
         let decoded = self.decoder.decode(block, |name, value| headers.add(name, value));
-        decoded.ok_or(Reason::Compression.violation("the fields of a head cannot be read"))?;
+        decoded.ok_or(Reason::Compression.violation("cannot decode the header block"))?;
         let output = &mut self.output;
         if stream <= self.last_stream {
-            // Trailers, which gRPC's requests do not have.
+            // These are trailers, which gRPC requests do not use.
             if is_last {
                 return self.calls.deliver(stream, (&[], 0), true, output);
             }
@@ -243,7 +244,7 @@ impl<S: Service> Session<S> {
                     self.output.disable_dynamic_table()
                 }
                 setting::INITIAL_WINDOW_SIZE if value > MAX_31_BITS => {
-                    return Err(Reason::FlowControl.violation("the initial window has more than 2 GiB"));
+                    return Err(Reason::FlowControl.violation("the initial window exceeds 2 GiB"));
                 }
                 setting::INITIAL_WINDOW_SIZE => self.calls.set_initial_window(value),
                 setting::ENABLE_PUSH if value > 1 => {

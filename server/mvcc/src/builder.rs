@@ -1,4 +1,4 @@
-//! A state from its stored parts: from a snapshot of Berth, or from a database of etcd.
+//! Rebuilds a keyspace from a Berth snapshot or an etcd database.
 
 use crate::history::Change;
 use crate::keyspace::{FIRST_REVISION, Keyspace};
@@ -6,33 +6,34 @@ use crate::lease::MAX_LEASE_SECONDS;
 use crate::version::{Version, VersionFields};
 use berth_etcd3::kv::KeyValue;
 
-/// No store gets so far; a larger revision is damage, and sums with it could overflow.
+/// No real store reaches this revision; a larger one indicates corruption and could overflow arithmetic.
 const MAX_REVISION: i64 = i64::MAX >> 1;
 
-/// A part that no state can contain.
+/// Stored data that cannot be part of a valid keyspace.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidKeyspace {
-    /// The revision is below the first or below the compacted one, or it is absurd.
+    /// The revision is below the first or the compacted revision, or is implausibly large.
     #[error("the revisions of the v3 keys contradict each other")]
     Revisions,
-    /// A lease has the id 0, an impossible time to live, or the id of another.
+    /// A lease has id 0, a duplicate id or an out-of-range TTL.
     #[error("the lease {0:x} is not valid")]
     Lease(i64),
-    /// A version has impossible numbers, or stands before one that it follows.
+    /// A key version has out-of-range fields or is out of order.
     #[error("a key of revision {0} is not valid, or is out of order")]
     Version(i64),
 }
 
-/// Takes the parts of a state and checks them.
+/// Builds a keyspace from stored leases and key versions, validating each.
 #[derive(Debug)]
 pub struct Builder {
     keyspace: Keyspace,
-    /// The revision and order of the last version that went into the history.
+    /// The main and sub revision of the last version added to the history.
     last: Option<(i64, u32)>,
 }
 
 impl Builder {
-    /// For a state at `revision` whose history begins at `compacted` (0: at the beginning), after so many grants of leases.
+    /// Starts a keyspace at `revision`, compacted at `compacted` (0 if never), in which `grants` leases have
+    /// been granted so far.
     pub fn new(revision: i64, compacted: i64, grants: u64) -> Result<Builder, InvalidKeyspace> {
         let is_valid =
             (FIRST_REVISION..=MAX_REVISION).contains(&revision) && (0..=revision).contains(&compacted);
@@ -45,7 +46,7 @@ impl Builder {
         Ok(Builder { keyspace, last: None })
     }
 
-    /// Adds a lease. Without a serial it gets the next one.
+    /// Adds a lease. If `serial` is `None`, the next serial is assigned.
     pub fn lease(&mut self, id: i64, ttl: i64, serial: Option<u64>) -> Result<(), InvalidKeyspace> {
         let leases = &mut self.keyspace.leases;
         let is_valid = id != 0 && (1..=MAX_LEASE_SECONDS).contains(&ttl) && serial <= Some(leases.grants);
@@ -53,8 +54,8 @@ impl Builder {
         is_added.then_some(()).ok_or(InvalidKeyspace::Lease(id))
     }
 
-    /// Adds a version, which is a tombstone if its `version` is 0; `order` is its place within its revision. Those from before
-    /// the compaction come first, the others follow in the order of their revisions.
+    /// Adds a key version, which is a tombstone if its `version` is 0; `order` is its sub revision. Add
+    /// versions older than the compaction first, then the rest in revision order.
     pub fn version(&mut self, stored: &KeyValue, order: u32) -> Result<(), InvalidKeyspace> {
         let keyspace = &mut self.keyspace;
         let modified = stored.mod_revision;
@@ -96,7 +97,7 @@ impl Builder {
         Ok(())
     }
 
-    /// The state. A key whose lease is missing lives on, as it does in etcd: it gets one that never ends.
+    /// Returns the keyspace. As in etcd, a key whose lease is missing survives: it gets a lease that never expires.
     pub fn finish(self) -> Keyspace {
         let mut keyspace = self.keyspace;
         keyspace.history.compact(keyspace.compacted);

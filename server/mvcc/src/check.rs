@@ -1,18 +1,19 @@
-//! What is wrong with a request whatever the state is.
+//! Request validation that does not depend on the store's state.
 
 use crate::span::Span;
 use berth_etcd3::Error;
 use berth_etcd3::kv::{Operation, PutRequest, RangeRequest, RequestOp, SortOrder, SortTarget, TxnRequest};
 use std::collections::BTreeSet;
 
-/// Checks a range.
+/// Validates a range request.
 pub fn check_range(range: &RangeRequest) -> Result<(), Error> {
     check_key(&range.key)?;
     let is_known = SortOrder::of(range.sort_order).is_some() && SortTarget::of(range.sort_target).is_some();
     is_known.then_some(()).ok_or(Error::InvalidSortOption)
 }
 
-/// Checks a transaction. Its longest list and those of the transactions around it may have `most` operations together.
+/// Validates a transaction. The longest lists of a nested transaction and its enclosing ones may total at
+/// most `max_ops` operations.
 pub fn check_txn(txn: &TxnRequest, max_ops: usize) -> Result<(), Error> {
     check_lists(txn, max_ops)?;
     if txn.success.len() == 1 && txn.failure.is_empty() && txn.success[0].request_txn.is_none() {
@@ -55,7 +56,7 @@ fn check_put(put: &PutRequest) -> Result<(), Error> {
     Ok(())
 }
 
-/// What some operations may write.
+/// The keys that a list of operations may put or delete.
 #[derive(Default)]
 struct WriteSet<'a> {
     puts: BTreeSet<&'a [u8]>,
@@ -63,7 +64,7 @@ struct WriteSet<'a> {
 }
 
 impl<'a> WriteSet<'a> {
-    /// Only one list of a transaction runs, so the two cannot collide.
+    /// The writes of both branches. Only one branch runs, so they cannot conflict with each other.
     fn of_branches(txn: &'a TxnRequest) -> Result<WriteSet<'a>, Error> {
         let mut writes = WriteSet::of_operations(&txn.success)?;
         writes.add(WriteSet::of_operations(&txn.failure)?);
@@ -77,7 +78,7 @@ impl<'a> WriteSet<'a> {
             match operation {
                 Operation::Range(_) => {}
                 Operation::Put(put) => more.puts.extend([&put.key[..]]),
-                // etcd lets a client delete all from a key on and write anew, in one revision.
+                // etcd allows an open-ended delete (`--from-key`) and puts in that range within one revision.
                 Operation::Delete(delete) if delete.range_end[..] == [0] => {}
                 Operation::Delete(delete) => more.deletes.push(Span::new(&delete.key, &delete.range_end)),
                 Operation::Txn(nested) => more = WriteSet::of_branches(nested)?,

@@ -1,17 +1,18 @@
-//! The work of a transaction that the size of its request does not show.
+//! Estimates the transaction work that is not reflected in the request size.
 
 use crate::keyspace::Keyspace;
 use crate::span::Span;
 use berth_etcd3::Error;
 use berth_etcd3::kv::{Operation, RequestOp, TxnRequest};
 
-/// Comparing or hashing this many bytes counts like visiting one key. Log entries depend on this number.
+/// Comparing or hashing this many bytes costs as much as visiting one key. The result of applying log entries
+/// depends on this value.
 pub(crate) const BYTES_PER_STEP: u64 = 256;
 
-/// An upper bound over both branches. Equal states give equal costs.
+/// An upper bound on a transaction's cost, covering both branches. It is deterministic for a given state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Cost {
-    /// Keys that its conditions visit, and bytes that it compares or keeps.
+    /// The cost of keys visited by comparisons, and of bytes compared or retained.
     steps: u64,
     /// Bytes of the values that `ignore_value` keeps, which count towards the quota again.
     kept_bytes: u64,
@@ -36,7 +37,8 @@ impl Cost {
 }
 
 impl Keyspace {
-    /// Refuses a transaction of more than `max_steps`, where the counting stops, and one whose kept values would pass the quota.
+    /// Rejects a transaction that costs more than `max_steps` (counting stops there), or whose `ignore_value`
+    /// puts would exceed the quota.
     pub fn check_cost(&self, txn: &TxnRequest, max_steps: u64, quota: u64) -> Result<(), Error> {
         let mut cost = Cost::default();
         self.add_cost(txn, max_steps, &mut cost)

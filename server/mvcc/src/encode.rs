@@ -1,11 +1,11 @@
-//! Events and versions as protocol buffers, written straight from what is shared. One change may go to thousands of watches, and
-//! to make a message for each would cost ten times as much.
+//! Encodes events and key versions as protobuf directly from the shared data. One change may go to thousands
+//! of watches, and building a message for each would cost ten times as much.
 
 use crate::history::Change;
 use crate::version::Version;
 use std::sync::Arc;
 
-/// The first byte of a field: its number, and whether it is a number or has a length.
+/// A protobuf field's tag byte: field number and wire type (varint or length-delimited).
 const fn varint_tag(field: u8) -> u8 {
     field << 3
 }
@@ -14,13 +14,13 @@ const fn bytes_tag(field: u8) -> u8 {
     field << 3 | 2
 }
 
-/// `type` of a delete.
+/// The encoded `type` field of a delete event.
 const DELETE: [u8; 2] = [varint_tag(1), 1];
 
-/// Changes that count more are not remembered: that would keep them beyond their compaction.
+/// Larger batches are not cached, because the cache would keep them in memory past their compaction.
 const MAX_CACHED_BYTES: u64 = 1 << 20;
 
-/// Encodes events, and remembers the last run that watches share: they take it one after the other.
+/// Encodes events. Caches the last shared batch, since the watches that share it are served consecutively.
 #[derive(Debug, Default)]
 pub struct EventEncoder {
     changes: Arc<[Change]>,
@@ -29,7 +29,7 @@ pub struct EventEncoder {
 }
 
 impl EventEncoder {
-    /// Adds the changes to the bytes of a `WatchResponse`, as its `events`.
+    /// Appends the changes to an encoded `WatchResponse` as its `events`.
     pub fn append(&mut self, changes: Arc<[Change]>, with_previous: bool, out: &mut Vec<u8>) {
         if with_previous == self.with_previous && Arc::ptr_eq(&changes, &self.changes) {
             return out.extend_from_slice(&self.bytes);
@@ -48,7 +48,7 @@ impl EventEncoder {
 }
 
 impl Change {
-    /// Adds [`Change::event`] to the bytes of a `WatchResponse`, as one more of its `events`.
+    /// Appends [`Change::event`] to the `events` of an encoded `WatchResponse`.
     fn append_event(&self, with_previous: bool, out: &mut Vec<u8>) {
         let kind = if self.version.is_tombstone() {
             &DELETE[..]
@@ -76,7 +76,7 @@ impl Change {
 }
 
 impl Version {
-    /// Adds the bytes of [`Version::message`].
+    /// Appends the protobuf encoding of [`Version::message`].
     pub fn append_message(&self, out: &mut Vec<u8>) {
         put_bytes(out, 1, self.key());
         put_number(out, 2, self.create_revision());
@@ -86,7 +86,7 @@ impl Version {
         put_number(out, 6, self.lease());
     }
 
-    /// How many these are: zeros and empty fields are left out.
+    /// The encoded length of the message. Zero and empty fields are omitted.
     pub fn message_len(&self) -> usize {
         let texts = [self.key().len(), self.value().len()].into_iter();
         let numbers = [
@@ -107,12 +107,12 @@ impl Version {
     }
 }
 
-/// Of a field with so many bytes.
+/// The encoded size of a length-delimited field with a `length`-byte payload.
 fn delimited_len(length: usize) -> usize {
     1 + varint_len(length as u64) + length
 }
 
-/// A number takes a byte for each seven bits.
+/// The encoded size of a varint: one byte per seven bits.
 fn varint_len(number: u64) -> usize {
     (number | 1).ilog2() as usize / 7 + 1
 }

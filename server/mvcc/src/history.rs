@@ -1,28 +1,28 @@
-//! Every change since the last compaction, and the keys as they were at any revision among them.
+//! The log of all changes since the last compaction, used to reconstruct the keys at any revision in that range.
 
 use crate::span::{LiveKeys, Span};
 use crate::version::Version;
 use berth_etcd3::watch::{Event, EventType};
 use imbl::Vector;
 
-/// A mark is kept after as many changes as there are keys, and no sooner than after this many. So an old read undoes no more
-/// changes than a list of everything has keys.
+/// Minimum number of changes between checkpoints. With more keys, the interval is the key count, so a
+/// historical read undoes no more changes than a full scan visits keys.
 const MIN_CHECKPOINT_INTERVAL: usize = if cfg!(debug_assertions) { 64 } else { 4_096 };
 
-/// Changes that are freed at a time.
+/// The number of changes freed per chunk.
 const CHANGES_PER_CHUNK: usize = 1_024;
 
-/// What one revision did to one key.
+/// A change to one key in one revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// The key afterwards; a tombstone if it was deleted.
+    /// The key's new version; a tombstone if it was deleted.
     pub version: Version,
-    /// The key before; none if it was not there, or if a compaction took it.
+    /// The key's previous version; `None` if it did not exist or was compacted.
     pub previous: Option<Version>,
 }
 
 impl Change {
-    /// As a watcher sees it.
+    /// Converts the change to a watch event.
     pub fn event(&self, with_previous: bool) -> Event {
         let kind = if self.version.is_tombstone() {
             EventType::Delete
@@ -40,12 +40,12 @@ impl Change {
         }
     }
 
-    /// What both of its versions count.
+    /// The accounted size of the new and previous versions together.
     pub(crate) fn bytes(&self) -> u64 {
         self.version.bytes() + self.previous.as_ref().map_or(0, Version::bytes)
     }
 
-    /// Bytes that only the history holds because of it.
+    /// The bytes that only the history retains for this change.
     fn retained_bytes(&self) -> u64 {
         let tombstone = Some(&self.version).filter(|version| version.is_tombstone());
         self.previous.iter().chain(tombstone).map(Version::bytes).sum()
@@ -55,18 +55,19 @@ impl Change {
 #[derive(Clone, Debug)]
 struct HistoryEntry {
     change: Change,
-    /// `retained_bytes` of all changes that ever were, up to this one: a compaction knows what it frees without a sweep.
+    /// The running total of `retained_bytes` through this change, so that compaction can compute the freed
+    /// size without a scan.
     total_retained: u64,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct History {
     slots: Vector<HistoryEntry>,
-    /// The keys at some revisions, oldest first.
+    /// Snapshots of the live keys at selected revisions, oldest first.
     checkpoints: Vector<(i64, LiveKeys)>,
     since_checkpoint: usize,
     total_retained: u64,
-    /// What of `held` compactions have freed.
+    /// The part of `total_retained` that compactions have freed.
     freed: u64,
 }
 
@@ -94,7 +95,7 @@ impl History {
         });
     }
 
-    /// A revision is complete, and left these keys.
+    /// Completes a revision, and checkpoints the live keys if a checkpoint is due.
     pub(crate) fn finish_revision(&mut self, revision: i64, live: &LiveKeys) {
         if self.since_checkpoint >= live.len().max(MIN_CHECKPOINT_INTERVAL) {
             self.since_checkpoint = 0;
@@ -102,29 +103,30 @@ impl History {
         }
     }
 
-    /// The place of the first change at or after a revision.
+    /// The position of the first change at or after a revision.
     pub(crate) fn position(&self, revision: i64) -> usize {
         partition_point(&self.slots, |slot| slot.change.version.mod_revision() < revision)
     }
 
-    /// The revision of the change at a place.
+    /// The revision of the change at a position.
     pub(crate) fn revision_at(&self, position: usize) -> Option<i64> {
         self.slots
             .get(position)
             .map(|slot| slot.change.version.mod_revision())
     }
 
-    /// The changes from a revision on.
+    /// The changes at or after a revision.
     pub(crate) fn since(&self, revision: i64) -> impl Iterator<Item = &Change> {
         (self.position(revision)..self.slots.len()).map(|position| &self.slots[position].change)
     }
 
-    /// All changes, for as long as the caller likes.
+    /// An owned iterator over all changes, which does not borrow the history.
     pub(crate) fn all(&self) -> impl Iterator<Item = Change> + use<> {
         self.slots.clone().into_iter().map(|slot| slot.change)
     }
 
-    /// The nearest state at or after a revision, and the places of the changes that lie between.
+    /// The nearest checkpoint or live state at or after a revision, and the positions of the changes to undo
+    /// from there.
     fn rewind_start<'a>(
         &'a self,
         revision: i64,
@@ -140,12 +142,12 @@ impl History {
         }
     }
 
-    /// How many changes an old read looks at.
+    /// The number of changes that a historical read must examine.
     pub(crate) fn rewind_distance(&self, revision: i64, live: &LiveKeys) -> usize {
         self.rewind_start(revision, live).1.len()
     }
 
-    /// Keys that within the span are as they were at a revision which is not compacted.
+    /// Reconstructs the keys at an uncompacted revision. The result is accurate only within `span`.
     pub(crate) fn rewind(&self, revision: i64, live: &LiveKeys, span: Span<'_>) -> LiveKeys {
         let (later, between) = self.rewind_start(revision, live);
         let mut keys = later.clone();
@@ -162,7 +164,8 @@ impl History {
         keys
     }
 
-    /// The changes, which hold all versions but the live ones. The marks go at once.
+    /// Splits the changes, which own all non-live versions, into chunks for incremental freeing. Checkpoints
+    /// are dropped immediately.
     pub(crate) fn into_chunks(self) -> impl Iterator<Item = impl Sized> {
         let mut slots = self.slots;
         std::iter::from_fn(move || {
@@ -170,7 +173,8 @@ impl History {
         })
     }
 
-    /// Forgets what lies before a revision. Its own changes stay for watches that begin there, but not what they replaced.
+    /// Discards history before a revision. That revision's changes remain for watches that start there,
+    /// without their previous versions.
     pub(crate) fn compact(&mut self, revision: i64) {
         self.freed = self.retained_through(revision);
         self.slots = self.slots.skip(self.position(revision));
@@ -183,7 +187,7 @@ impl History {
     }
 }
 
-/// The place of the first item for which `is_before` is false.
+/// The index of the first item for which `is_before` is false.
 fn partition_point<T: Clone>(items: &Vector<T>, is_before: impl Fn(&T) -> bool) -> usize {
     let (mut low, mut high) = (0, items.len());
     while low < high {

@@ -1,10 +1,10 @@
-//! The bytes of a key, which its versions, the map of keys and its lease share.
+//! Reference-counted key bytes, shared by the key's versions, the key index and its lease.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
 use triomphe::ThinArc;
 
-/// A key; a clone is cheap and takes one word.
+/// A reference-counted key: pointer-sized and cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct SharedKey(ThinArc<(), u8>);
 
@@ -26,7 +26,7 @@ impl Borrow<[u8]> for SharedKey {
     }
 }
 
-// The order is that of the bytes alone, as `Borrow` demands.
+// Order by the bytes only, as `Borrow` requires.
 impl Ord for SharedKey {
     fn cmp(&self, other: &SharedKey) -> Ordering {
         self.as_ref().cmp(other.as_ref())

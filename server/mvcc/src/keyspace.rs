@@ -1,4 +1,4 @@
-//! The state, and the two changes that all writes are made of.
+//! The v3 keyspace state, and the two primitives that all writes are built on.
 
 use crate::history::{Change, History};
 use crate::lease::Leases;
@@ -7,13 +7,13 @@ use crate::version::{Version, mix};
 use berth_etcd3::Error;
 use std::fmt;
 
-/// The revision of a store that nobody has written to.
+/// The revision of a new store, before any write.
 pub(crate) const FIRST_REVISION: i64 = 1;
 
-/// What a version takes more in memory than in a snapshot.
+/// The extra bytes that a version uses in memory compared with a snapshot.
 const MEMORY_OVERHEAD_BYTES: u64 = 175;
 
-/// Keys, their history and their leases at one point of the log. A clone is cheap.
+/// Keys, their history and leases at one Raft log position. Cloning is cheap.
 #[derive(Clone)]
 pub struct Keyspace {
     pub(crate) live: LiveKeys,
@@ -27,20 +27,20 @@ pub struct Keyspace {
     live_digest: u64,
 }
 
-/// Writes since this member last loaded a snapshot. Only metrics show them; members may differ.
+/// Write counters since this member last loaded a snapshot. Used only for metrics; they may differ between members.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct WriteCounts {
     /// Keys written.
     pub puts: u64,
     /// Delete operations.
     pub deletes: u64,
-    /// Transactions, a lone put or delete included.
+    /// Transactions, including standalone puts and deletes.
     pub txns: u64,
-    /// Leases whose time was over.
+    /// Leases that expired.
     pub expired_leases: u64,
 }
 
-/// The versions that make up a state; see [`Keyspace::stored_versions`].
+/// An iterator over the key versions of a keyspace; see [`Keyspace::stored_versions`].
 pub struct Versions(Box<dyn Iterator<Item = Version> + Send + Sync>);
 
 impl Iterator for Versions {
@@ -73,12 +73,12 @@ impl Default for Keyspace {
 }
 
 impl Keyspace {
-    /// Its history in small pieces, so that the caller can free it bit by bit.
+    /// Splits the history into small chunks, so that the caller can free it incrementally.
     pub fn into_chunks(self) -> impl Iterator<Item = impl Sized> {
         self.history.into_chunks()
     }
 
-    /// How many changes its history has.
+    /// The number of changes in the history.
     pub fn history_len(&self) -> usize {
         self.history.len()
     }
@@ -93,7 +93,7 @@ impl Keyspace {
         self.compacted
     }
 
-    /// Whether it is as in a new store.
+    /// Whether the keyspace is still in its initial state.
     pub fn is_untouched(&self) -> bool {
         self.revision == FIRST_REVISION && self.compacted == 0 && self.grants() == 0
     }
@@ -108,22 +108,22 @@ impl Keyspace {
         self.live.get(key)
     }
 
-    /// The newest versions of the keys in a span, in their order.
+    /// The newest versions of the keys in a span, in key order.
     pub fn within<'a>(&'a self, span: Span<'a>) -> impl Iterator<Item = &'a Version> {
         span.within(&self.live)
     }
 
-    /// The changes from a revision on, as far as they are not compacted.
+    /// The uncompacted changes at or after a revision.
     pub fn changes_since(&self, revision: i64) -> impl Iterator<Item = &Change> {
         self.history.since(revision)
     }
 
-    /// What counts towards the quota, in bytes: about what keys, history and leases take of the memory.
+    /// The bytes counted towards the quota: approximately the memory used by keys, history and leases.
     pub fn bytes(&self) -> u64 {
         self.live_bytes + self.history.bytes() + self.leases.bytes()
     }
 
-    /// About what a snapshot takes for it, in bytes.
+    /// The approximate size of the keyspace in a snapshot, in bytes.
     pub fn stored_bytes(&self) -> u64 {
         let versions = self.live.len().max(self.history.len()) as u64;
         self.bytes().saturating_sub(versions * MEMORY_OVERHEAD_BYTES)
@@ -139,15 +139,15 @@ impl Keyspace {
         self.counts
     }
 
-    /// Equal for equal states, and different, all but certainly, for different keys, leases or lengths of the history.
+    /// A state hash: equal for equal states, and almost certainly different if keys, leases or history length differ.
     pub fn digest(&self) -> u64 {
         let revisions = [self.revision, self.compacted].map(i64::cast_unsigned);
         let sizes = [self.history.len() as u64, self.bytes(), self.leases.digest()];
         revisions.into_iter().chain(sizes).fold(self.live_digest, mix)
     }
 
-    /// All that a [`crate::Builder`] needs of keys: those older than the compaction in the order of keys, then the history. Takes
-    /// about as long as a list of everything.
+    /// The versions that a [`crate::Builder`] needs: those older than the compaction in key order, then the
+    /// history. Costs about as much as a full scan.
     pub fn stored_versions(&self) -> Versions {
         let compacted = self.compacted;
         let base = match compacted {
@@ -162,7 +162,7 @@ impl Keyspace {
         ))
     }
 
-    /// The same versions, all in the order of their revisions, as etcd stores them.
+    /// All stored versions in revision order, as etcd stores them.
     pub fn versions(&self) -> impl Iterator<Item = Version> + use<> {
         let mut stored = self.stored_versions().peekable();
         let is_old = |version: &Version| version.mod_revision() < self.compacted;
@@ -171,7 +171,7 @@ impl Keyspace {
         old.into_iter().chain(stored)
     }
 
-    /// Forgets the history before a revision.
+    /// Discards the history before a revision.
     pub fn compact(&mut self, revision: i64) -> Result<(), Error> {
         if revision <= self.compacted {
             return Err(Error::Compacted);
@@ -184,7 +184,7 @@ impl Keyspace {
         Ok(())
     }
 
-    /// Makes a version the newest of its key, and gives the one that was. The history does not hear of it.
+    /// Makes a version the current one for its key, and returns the previous one. Does not update the history.
     pub(crate) fn set_live(&mut self, version: &Version) -> Option<Version> {
         let previous = if version.is_tombstone() {
             self.live.remove(version.key())
@@ -200,7 +200,7 @@ impl Keyspace {
         previous
     }
 
-    /// Makes a version of the revision that is being written a part of the state.
+    /// Applies a version of the revision being written to the live keys, leases and history.
     pub(crate) fn record(&mut self, version: Version) -> Option<Version> {
         let previous = self.set_live(&version);
         self.leases
@@ -232,7 +232,7 @@ pub(crate) struct PendingRevision {
 }
 
 impl PendingRevision {
-    /// The place of the next change in it.
+    /// Allocates the sub revision of the next change.
     pub(crate) fn next_sub_revision(&mut self) -> u32 {
         self.changes += 1;
         self.changes - 1

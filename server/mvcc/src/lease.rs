@@ -1,4 +1,4 @@
-//! Leases and the keys that hang on them. When a lease ends is not replicated: the leader keeps that time.
+//! Leases and their attached keys. Expiry times are not replicated; only the leader tracks them.
 
 use crate::key::SharedKey;
 use crate::keyspace::Keyspace;
@@ -6,24 +6,24 @@ use crate::version::{Version, mix};
 use berth_etcd3::Error;
 use imbl::{OrdMap, OrdSet};
 
-/// The longest time to live that etcd grants: 285 years.
+/// The maximum TTL that etcd grants: 285 years.
 pub const MAX_LEASE_SECONDS: i64 = 9_000_000_000;
 
-/// What a lease counts towards the quota.
+/// The bytes that each lease counts towards the quota.
 const LEASE_BYTES: u64 = 200;
 
 /// A lease.
 #[derive(Clone, Debug)]
 pub struct Lease {
-    /// Seconds that it lives after each renewal.
+    /// The TTL in seconds, restarted by each renewal.
     pub ttl: i64,
-    /// The number of its grant. It tells this lease from an earlier one with the same id.
+    /// The grant's sequence number, which distinguishes this lease from an earlier one with the same id.
     pub serial: u64,
     keys: OrdSet<SharedKey>,
 }
 
 impl Lease {
-    /// The keys that end with it, in their order.
+    /// The attached keys, in key order.
     pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
         self.keys.iter().map(SharedKey::as_ref)
     }
@@ -50,7 +50,7 @@ impl Leases {
         mix(self.digest_sum, self.grants)
     }
 
-    /// False if there is one with this id.
+    /// Adds a lease. Returns false if the id already exists.
     pub(crate) fn add(&mut self, id: i64, ttl: i64, serial: u64) -> bool {
         if self.by_id.contains_key(&id) {
             return false;
@@ -63,7 +63,7 @@ impl Leases {
         true
     }
 
-    /// A key that hung on the lease `from` has this version now.
+    /// Detaches a key from lease `from` and attaches it to the lease of its new version.
     pub(crate) fn reattach_key(&mut self, version: &Version, from: i64) {
         if from == version.lease() {
             return;
@@ -92,7 +92,7 @@ impl Keyspace {
         self.leases_after(None)
     }
 
-    /// Those behind an id.
+    /// The leases with an id greater than `id`, in id order.
     pub fn leases_after(&self, id: Option<i64>) -> impl Iterator<Item = (i64, &Lease)> {
         use std::ops::Bound::{Excluded, Unbounded};
         let leases = self
@@ -107,7 +107,7 @@ impl Keyspace {
         self.leases.grants
     }
 
-    /// Makes a lease. That is no new revision.
+    /// Grants a lease. This does not create a revision.
     pub fn grant(&mut self, id: i64, ttl: i64) -> Result<(), Error> {
         if id == 0 {
             return Err(Error::LeaseNotFound);
@@ -119,7 +119,7 @@ impl Keyspace {
         is_new.then_some(()).ok_or(Error::LeaseExists)
     }
 
-    /// Ends a lease, and deletes its keys in one revision.
+    /// Revokes a lease and deletes its keys in one revision.
     pub fn revoke(&mut self, id: i64) -> Result<(), Error> {
         let lease = self.leases.by_id.remove(&id).ok_or(Error::LeaseNotFound)?;
         self.leases.digest_sum = self.leases.digest_sum.wrapping_sub(lease.digest(id));
@@ -135,7 +135,7 @@ impl Keyspace {
         Ok(())
     }
 
-    /// The same for a lease whose time is over, unless its id belongs to a later one by now.
+    /// Revokes an expired lease, unless its id has since been reused by a newer lease.
     pub fn expire(&mut self, id: i64, serial: u64) {
         if self.lease(id).is_some_and(|lease| lease.serial == serial) && self.revoke(id).is_ok() {
             self.counts.expired_leases += 1;

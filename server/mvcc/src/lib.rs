@@ -1,7 +1,8 @@
 //! The keyspace of etcd's v3 API as a pure state machine: revisions, transactions, leases, watches.
 //!
-//! The newest version of each key is in an ordered map, and every change since the last compaction is in a list. Old reads,
-//! watches, compaction and snapshots are all views of that list. Both are persistent, so a clone is cheap and never changes.
+//! An ordered map holds the newest version of each key, and a list holds every change since the last
+//! compaction. Historical reads, watches, compaction and snapshots all use that list. Both are persistent
+//! data structures, so a clone is a cheap, immutable snapshot.
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,4 @@
-//! Reading a range of keys, as they are or as they were.
+//! Range reads, at the current or a past revision.
 
 use crate::keyspace::Keyspace;
 use crate::span::{LiveKeys, Span};
@@ -10,33 +10,33 @@ use std::cmp::Ordering;
 use std::collections::VecDeque;
 use std::ops::Bound;
 
-/// Keys taken out of the map at a time. A list of any length holds no more.
+/// Keys fetched from the map per batch. A streamed range buffers no more, whatever its length.
 const KEYS_PER_BATCH: usize = 256;
 
-/// A read of more keys, or one that undoes more changes, takes longer than other requests should wait.
+/// A read that visits more keys or undoes more changes than this would block other requests for too long.
 const MAX_CHEAP_READ_STEPS: usize = 1_000;
 
-/// About what the map takes for a node, which undoing a change copies, and for a key.
+/// The approximate sizes of a map node (copied when a change is undone) and of a map entry.
 const MAP_NODE_BYTES: usize = 512;
 const MAP_ENTRY_BYTES: usize = 32;
 
-/// What a range found. It iterates over the keys of the answer, and a clone does so once more.
+/// The result of a range read. It iterates over the returned keys; clone it to iterate again.
 #[derive(Clone, Debug, Default)]
 pub struct RangeResult {
-    /// How many keys lie in the range, whatever the limit and the filters are.
+    /// The number of keys in the range, ignoring the limit and filters.
     pub count: i64,
-    /// Whether the limit kept some back.
+    /// Whether the limit truncated the result.
     pub more: bool,
-    /// The keys and changes that were visited.
+    /// The number of keys and changes visited.
     pub(crate) steps: u64,
-    /// About the bytes of the map that an old revision made it copy.
+    /// The approximate bytes of the map that were copied for a historical read.
     copied_bytes: usize,
     keys_only: bool,
     buffered: VecDeque<Version>,
     rest: Option<RangeCursor>,
 }
 
-/// The keys that are still in the map.
+/// A cursor over the result keys not yet fetched from the map.
 #[derive(Clone, Debug)]
 struct RangeCursor {
     live: LiveKeys,
@@ -74,7 +74,7 @@ impl RangeResult {
         self.buffered.pop_front()
     }
 
-    /// What its keys count in a response.
+    /// The accounted size of the result's keys in a response.
     pub(crate) fn bytes(mut self) -> u64 {
         let keys_only = self.keys_only;
         let left_out = |version: &Version| {
@@ -89,17 +89,17 @@ impl RangeResult {
             .sum()
     }
 
-    /// About the memory that it does not share with the state.
+    /// The approximate memory that the result does not share with the keyspace.
     pub fn unshared_bytes(&self) -> usize {
         self.buffered.capacity() * size_of::<Version>() + self.rest.as_ref().map_or(0, |_| self.copied_bytes)
     }
 
-    /// Whether it has given all keys.
+    /// Whether all keys have been yielded.
     pub fn is_drained(&self) -> bool {
         self.buffered.is_empty() && self.rest.as_ref().is_none_or(|rest| rest.remaining == 0)
     }
 
-    /// The whole answer.
+    /// Collects the result into a `RangeResponse`.
     pub fn response(self, header: ResponseHeader) -> RangeResponse {
         RangeResponse {
             header: Some(header),
@@ -111,7 +111,7 @@ impl RangeResult {
 }
 
 impl Keyspace {
-    /// Whether a revision can be read; 0 and less stand for the newest.
+    /// Checks that a revision can be read; 0 or less means the latest.
     pub fn check_revision(&self, revision: i64) -> Result<(), Error> {
         if revision > self.revision {
             Err(Error::FutureRevision)
@@ -122,12 +122,12 @@ impl Keyspace {
         }
     }
 
-    /// Whether a span has few keys.
+    /// Whether a span has few enough keys to be cheap to read.
     pub fn has_few_keys(&self, span: Span<'_>) -> bool {
         span.end.is_empty() || span.within(&self.live).nth(MAX_CHEAP_READ_STEPS).is_none()
     }
 
-    /// Whether a range is read in some microseconds.
+    /// Whether a range read is cheap, taking only microseconds.
     pub fn is_cheap_range(&self, range: &RangeRequest) -> bool {
         let is_near = || self.history.rewind_distance(range.revision, &self.live) <= MAX_CHEAP_READ_STEPS;
         !sorts_values(range)
@@ -135,7 +135,7 @@ impl Keyspace {
             && self.has_few_keys(Span::new(&range.key, &range.range_end))
     }
 
-    /// Reads a range that [`crate::check_range`] has passed.
+    /// Reads a range that [`crate::check_range`] has validated.
     pub fn range(&self, range: &RangeRequest) -> Result<RangeResult, Error> {
         self.check_revision(range.revision)?;
         let span = Span::new(&range.key, &range.range_end);
@@ -191,7 +191,7 @@ impl Keyspace {
     }
 }
 
-/// Whether it wants all keys, in their order.
+/// Whether the request has no filters and uses ascending key order.
 fn is_plain_scan(range: &RangeRequest) -> bool {
     let filters = [
         range.min_mod_revision,

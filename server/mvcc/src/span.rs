@@ -1,29 +1,29 @@
-//! The keys that a `key` and a `range_end` stand for.
+//! The key range denoted by `key` and `range_end`.
 
 use crate::key::SharedKey;
 use crate::version::Version;
 use imbl::OrdMap;
 use std::ops::Bound;
 
-/// The newest version of each key that is there.
+/// The current version of every existing key.
 pub(crate) type LiveKeys = OrdMap<SharedKey, Version>;
 
-/// One key if `end` is empty, all from the key on if it is `\0`, else those from the key up to but without `end`.
+/// A key range: a single key if `end` is empty, all keys from `key` on if `end` is `\0`, and otherwise `[key, end)`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span<'a> {
     /// The first key.
     pub key: &'a [u8],
-    /// `range_end`.
+    /// etcd's `range_end`.
     pub end: &'a [u8],
 }
 
 impl<'a> Span<'a> {
-    /// That of a request.
+    /// Creates the span for a request's `key` and `range_end`.
     pub fn new(key: &'a [u8], end: &'a [u8]) -> Span<'a> {
         Span { key, end }
     }
 
-    /// Where it ends.
+    /// The upper bound of the range.
     pub fn upper(self) -> Bound<&'a [u8]> {
         match self.end {
             [] => Bound::Included(self.key),
@@ -32,12 +32,12 @@ impl<'a> Span<'a> {
         }
     }
 
-    /// Whether no key can be in it.
+    /// Whether the range cannot contain any key.
     pub fn is_empty(self) -> bool {
         !self.contains(self.key)
     }
 
-    /// Whether a key is in it.
+    /// Whether the range contains `key`.
     pub fn contains(self, key: &[u8]) -> bool {
         match self.end {
             [] => key == self.key,
@@ -46,7 +46,7 @@ impl<'a> Span<'a> {
         }
     }
 
-    /// Its versions, in the order of keys.
+    /// The live versions in the range, in key order.
     pub(crate) fn within<'l>(self, live: &'l LiveKeys) -> impl Iterator<Item = &'l Version> + use<'a, 'l> {
         let is_single = self.end.is_empty();
         let single = is_single.then(|| live.get(self.key)).flatten();

@@ -1,4 +1,5 @@
-//! Transactions: decide by the state before the first write, find every failure, then write. A lone put or delete is one too.
+//! Transactions: evaluate comparisons against the state before any write, check for all errors, then write. A
+//! standalone put or delete also runs as a transaction.
 
 use crate::keyspace::{Keyspace, PendingRevision};
 use crate::span::Span;
@@ -10,40 +11,41 @@ use berth_etcd3::kv::{
 use berth_etcd3::{Error, ResponseHeader};
 use std::cmp::Ordering;
 
-/// The response to an operation, without its keys.
+/// The size of one operation's response, excluding its keys.
 const OPERATION_BYTES: u64 = 32;
 
-/// What a transaction did.
+/// The result of a transaction.
 #[derive(Clone, Debug)]
 pub struct TxnOutcome {
-    /// Whether all conditions held.
+    /// Whether all comparisons succeeded.
     pub succeeded: bool,
-    /// For each operation that ran: the revision after it, and its answer.
+    /// For each executed operation: the revision after it, and its result.
     pub results: Vec<(i64, OpResult)>,
 }
 
-/// What an operation did.
+/// The result of one operation in a transaction.
 #[derive(Clone, Debug)]
 pub enum OpResult {
-    /// The state that a range saw. Only the member that answers reads it, and not on the thread that applies the log.
+    /// A deferred range read: the keyspace snapshot and the request. Only the responding member evaluates it,
+    /// off the apply thread.
     Range(Box<(Keyspace, RangeRequest)>),
-    /// What a put replaced, if it asked for that.
+    /// The previous version, if the put set `prev_kv`.
     Put(Option<Version>),
-    /// How many keys a delete took, and which if it asked for that.
+    /// The number of deleted keys, and their versions if the delete set `prev_kv`.
     Delete(usize, Vec<Version>),
-    /// A transaction within.
+    /// A nested transaction.
     Txn(TxnOutcome),
 }
 
 /// The operations that a transaction runs.
 struct TxnPlan<'a> {
     succeeded: bool,
-    /// Each with the plan of the transaction that it is, if it is one.
+    /// Each operation, with its own plan if it is a nested transaction.
     operations: Vec<(Operation<'a>, Option<TxnPlan<'a>>)>,
 }
 
 impl Keyspace {
-    /// Runs a transaction that [`crate::check_txn`] has passed. One that fails changes nothing.
+    /// Runs a transaction that [`crate::check_txn`] has validated. On error, nothing changes.
     pub fn txn(&mut self, txn: &TxnRequest) -> Result<TxnOutcome, Error> {
         let plan = self.plan(txn)?;
         self.counts.txns += 1;
@@ -79,7 +81,7 @@ impl Keyspace {
         Ok(())
     }
 
-    /// A missing key counts as zeros, but it has no value that could be compared.
+    /// Evaluates a comparison. A missing key has zero in all numeric fields, and fails any value comparison.
     fn evaluate_compare(&self, compare: &Compare) -> bool {
         let mut versions = self
             .within(Span::new(&compare.key, &compare.range_end))
@@ -165,7 +167,7 @@ fn compare_matches(compare: &Compare, version: Option<&Version>) -> bool {
 }
 
 impl TxnOutcome {
-    /// Whether [`TxnOutcome::response`] takes only some microseconds.
+    /// Whether [`TxnOutcome::response`] is cheap, taking only microseconds.
     pub fn is_cheap(&self) -> bool {
         self.results.iter().all(|(_, result)| match result {
             OpResult::Range(read) => read.0.is_cheap_range(&read.1),
@@ -175,7 +177,7 @@ impl TxnOutcome {
         })
     }
 
-    /// About the bytes that its response takes in memory. Each key or change that its ranges visit uses up one of `steps`.
+    /// The approximate memory size of the response. Each key or change visited by a range consumes one of `steps`.
     pub fn response_bytes(&self, steps: &mut u64) -> Result<u64, Error> {
         let bytes = self.results.iter().map(|(_, result)| match result {
             OpResult::Range(read) => {
@@ -190,7 +192,7 @@ impl TxnOutcome {
         Ok(bytes.sum::<Result<u64, Error>>()? + self.results.len() as u64 * OPERATION_BYTES)
     }
 
-    /// As the client sees it. Headers within have nothing but the revision, and that of a nested transaction not even this.
+    /// Builds the client response. Inner headers contain only the revision, and a nested transaction's header is empty.
     pub fn response(self, header: ResponseHeader) -> Result<TxnResponse, Error> {
         let responses = self.results.into_iter().map(|(revision, result)| {
             let header = ResponseHeader {

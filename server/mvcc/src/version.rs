@@ -1,17 +1,17 @@
-//! One version of a key, shared by the map of keys, the history and every reader.
+//! One version of a key, shared by the key index, the history and all readers.
 
 use crate::key::SharedKey;
 use berth_etcd3::kv::KeyValue;
 use bytes::Bytes;
 use triomphe::ThinArc;
 
-/// What a version costs in memory beside its key and value, its place in the map or the history included.
+/// A version's memory overhead beyond its key and value, including its entry in the index or history.
 const OVERHEAD_BYTES: u64 = 200;
 
-/// A shorter value is copied: sharing it would keep a whole version.
+/// Shorter values are copied, because sharing one keeps the whole earlier version alive.
 const MIN_SHARED_BYTES: usize = 1 << 10;
 
-/// A key as one revision left it; a clone is cheap. The version of a deleted key is a tombstone.
+/// A key's state at one revision; a tombstone if the key was deleted. Cloning is cheap.
 #[derive(Clone, Debug)]
 pub struct Version(ThinArc<Header, u8>);
 
@@ -30,7 +30,7 @@ impl PartialEq for Version {
 
 impl Eq for Version {}
 
-/// All of a version but its value, which follows in the same allocation.
+/// All fields of a version except the value, which follows in the same allocation.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct VersionFields {
     pub(crate) key: SharedKey,
@@ -41,7 +41,7 @@ pub(crate) struct VersionFields {
     pub(crate) sub_revision: u32,
 }
 
-/// Lends a value to [`Bytes`].
+/// Lets [`Bytes`] reference a version's value without copying it.
 struct ValueRef(Version);
 
 impl AsRef<[u8]> for ValueRef {
@@ -61,7 +61,8 @@ impl Version {
         ))
     }
 
-    /// A later version with the same value, which it shares: `ignore_value` makes one from a request of ten bytes.
+    /// Creates a later version that shares this value, since a ten-byte `ignore_value` request could
+    /// otherwise copy a large one.
     pub(crate) fn with_same_value(&self, fields: VersionFields) -> Version {
         if self.value().len() < MIN_SHARED_BYTES {
             return Version::new(fields, self.value());
@@ -107,42 +108,42 @@ impl Version {
         &self.value_holder().0.slice
     }
 
-    /// `create_revision`.
+    /// The revision at which the key was created.
     pub fn create_revision(&self) -> i64 {
         self.fields().created
     }
 
-    /// `mod_revision`.
+    /// The revision at which this version was written.
     pub fn mod_revision(&self) -> i64 {
         self.fields().modified
     }
 
-    /// Its place among the changes of its revision, from 0: etcd's sub revision.
+    /// etcd's sub revision: the zero-based position among the changes of one revision.
     pub fn sub_revision(&self) -> u32 {
         self.fields().sub_revision
     }
 
-    /// `version`: how often the key was written since it was created.
+    /// etcd's `version` field: the number of writes to the key since it was created.
     pub fn number(&self) -> i64 {
         self.fields().number
     }
 
-    /// The lease that it hangs on, or 0.
+    /// The id of the attached lease, or 0.
     pub fn lease(&self) -> i64 {
         self.fields().lease
     }
 
-    /// Whether it stands for a delete.
+    /// Whether this version records a delete.
     pub fn is_tombstone(&self) -> bool {
         self.fields().number == 0
     }
 
-    /// What it counts towards the quota, in bytes.
+    /// The bytes that this version counts towards the quota.
     pub fn bytes(&self) -> u64 {
         (self.key().len() + self.value().len()) as u64 + OVERHEAD_BYTES
     }
 
-    /// As clients see it. Key and value are not copied.
+    /// Converts to the protobuf `KeyValue` without copying the key or value.
     pub fn message(&self) -> KeyValue {
         KeyValue {
             value: Bytes::from_owner(ValueRef(self.clone())),
@@ -161,7 +162,7 @@ impl Version {
         }
     }
 
-    /// Different, all but certainly, for different versions.
+    /// A hash that almost certainly differs between different versions.
     pub(crate) fn digest(&self) -> u64 {
         let numbers = [
             self.create_revision(),
@@ -182,7 +183,7 @@ impl Version {
     }
 }
 
-/// A hash with one more word: to compare states, not to resist an enemy.
+/// Mixes a `u64` into a hash. For comparing states only; not cryptographic.
 pub(crate) fn mix(hash: u64, word: u64) -> u64 {
     let product = (hash ^ word).wrapping_add(1).wrapping_mul(0xd6e8_feb8_6659_fd93);
     product ^ (product >> 32)

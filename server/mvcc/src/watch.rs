@@ -1,5 +1,6 @@
-//! Watches. Each is a place in the history: one that is up to date reads the queue of its span, and one that is behind reads the
-//! history by itself until it has caught up. So a slow reader costs nothing, and no change falls between the two ways.
+//! Watches. Each is a cursor into the history: a synced watch reads its span's shared queue, and a lagging
+//! one scans the history until it catches up. So a slow reader needs no buffering, and no change is lost when
+//! switching between the two.
 
 mod feed;
 mod idle;
@@ -18,37 +19,40 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use summary::HistorySummary;
 
-/// Changes that one call looks through for a watch that is behind, before it stops at the end of a revision.
+/// Maximum changes scanned per call for a lagging watch; the scan then stops at the next revision boundary.
 const MAX_SCANNED: usize = 1_024;
 
-/// Bytes of compacted changes that all queues may keep for their readers. Beyond that, the compaction overtakes those.
+/// Maximum total bytes of compacted changes that queues retain for their readers. Beyond that, readers get a
+/// compaction error.
 const MAX_RETAINED_BYTES: u64 = 16 << 20;
 
-/// The work of handing changes to their feeds at a time. Beyond it the watches find them, outside of the event loop.
+/// Maximum work for dispatching one batch of changes to feeds. Beyond it, watches scan the history
+/// themselves, outside the event loop.
 const MAX_DISPATCH_STEPS: usize = 16 << 20;
 
-/// What a watch wants to hear of.
+/// A watch's key range, start revision and event filters.
 #[derive(Clone, Debug, Default)]
 pub struct WatchSpec {
     /// The first key.
     pub key: Bytes,
-    /// `range_end`.
+    /// etcd's `range_end`.
     pub end: Bytes,
-    /// The first revision.
+    /// The first revision to deliver.
     pub start: i64,
-    /// It does without puts.
+    /// Filter out put events.
     pub no_puts: bool,
-    /// It does without deletes.
+    /// Filter out delete events.
     pub no_deletes: bool,
 }
 
 impl WatchSpec {
-    /// Its keys.
+    /// The watched key range.
     pub fn span(&self) -> Span<'_> {
         Span::new(&self.key, &self.end)
     }
 
-    /// Whether it is neither one key nor a prefix. Each change is compared with each such range.
+    /// Whether this is a general range rather than a single key or a prefix. Every change must be tested
+    /// against every such range.
     pub fn is_range(&self) -> bool {
         !self.end.is_empty() && berth_etcd3::kv::prefix_end(&self.key) != self.end
     }
@@ -63,37 +67,38 @@ impl WatchSpec {
     }
 }
 
-/// Names an open watch. After its close the name goes to another.
+/// A handle to an open watch. The slot is reused after the watch closes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WatchSlot(usize);
 
 /// The next changes of a watch: whole revisions, in order.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Batch {
-    /// The changes; maybe none. Watches that take the same share them.
+    /// The changes, possibly none. Watches that receive the same batch share it.
     pub changes: Arc<[Change]>,
-    /// What they count, with the versions that they replaced.
+    /// The accounted size of the changes, including their previous versions.
     pub bytes: u64,
-    /// With them the watch has had everything up to this revision.
+    /// With this batch, the watch has received everything up to this revision.
     pub through: i64,
-    /// There is more, and nobody will say so.
+    /// More changes are available; the owner must call again without waiting for a wake-up.
     pub more: bool,
-    /// How many watches got the last change of this one's span; 0 if it is behind.
+    /// The number of watches that received the last change in this span; 0 if this watch is lagging.
     pub fanout: usize,
 }
 
-/// A compaction at this revision took changes that a watch has not had.
+/// A compaction at this revision removed changes that the watch had not received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WatchCompacted(pub i64);
 
-/// Where a watch finds its next changes.
+/// Where a watch reads its next changes from.
 #[derive(Clone, Copy, Debug)]
 enum WatchCursor {
-    /// It has had all.
+    /// The watch has received all changes.
     Idle,
-    /// It joined its feed at this revision. If the feed does not serve that any more, it is behind.
+    /// The watch reads its feed's queue from this revision. If the feed has dropped that revision, the watch
+    /// is lagging.
     Queued(i64),
-    /// It reads the history from this revision on.
+    /// The watch is lagging, and scans the history from this revision.
     Behind(i64),
 }
 
@@ -105,7 +110,7 @@ struct Watch<T> {
     cursor: WatchCursor,
 }
 
-/// All watches of a member. `T` tells who owns one.
+/// All watches of a member. `T` identifies a watch's owner.
 #[derive(Debug)]
 pub struct Watches<T> {
     keyspace: Arc<Keyspace>,
@@ -116,7 +121,7 @@ pub struct Watches<T> {
 }
 
 impl<T> Watches<T> {
-    /// None yet, at this state.
+    /// Creates an empty set of watches at this keyspace state.
     pub fn new(keyspace: Arc<Keyspace>) -> Watches<T> {
         Watches {
             keyspace,
@@ -127,22 +132,22 @@ impl<T> Watches<T> {
         }
     }
 
-    /// The state that the watches have come to.
+    /// The latest keyspace that the watches have advanced to.
     pub fn keyspace(&self) -> &Arc<Keyspace> {
         &self.keyspace
     }
 
-    /// How many are open.
+    /// The number of open watches.
     pub fn count(&self) -> usize {
         self.slots.len()
     }
 
-    /// How many different [ranges](Interest::is_range) are watched.
+    /// The number of distinct [general ranges](WatchSpec::is_range) being watched.
     pub fn range_count(&self) -> usize {
         self.index.range_count()
     }
 
-    /// How many are behind, and how many changes wait for the others.
+    /// The number of lagging watches, and the number of changes queued for the others.
     pub fn backlog(&self) -> (usize, usize) {
         let (mut behind, mut waiting) = (0, 0);
         for (_, watch) in &self.slots {
@@ -156,7 +161,7 @@ impl<T> Watches<T> {
         (behind, waiting)
     }
 
-    /// Opens a watch. Its owner calls [`Watches::take`] once without being told to.
+    /// Opens a watch. Its owner must call [`Watches::next_batch`] once without waiting for a wake-up.
     pub fn open(&mut self, spec: WatchSpec, owner: T) -> WatchSlot {
         let feed_id = self.index.add(&spec, || self.feeds.insert(Feed::default()));
         let feed = &mut self.feeds[feed_id];
@@ -192,7 +197,7 @@ impl<T> Watches<T> {
         }
     }
 
-    /// Goes on to a later state, and names the owners of watches that had nothing to take and have something now.
+    /// Advances to a newer keyspace, and wakes the owners of idle watches that now have changes.
     pub fn advance(&mut self, keyspace: &Arc<Keyspace>, mut wake: impl FnMut(&T)) {
         let next = self.keyspace.revision() + 1;
         if keyspace.compacted() > self.keyspace.compacted() {
@@ -224,7 +229,7 @@ impl<T> Watches<T> {
         }
     }
 
-    /// Frees what a compaction has taken, except a little for readers that are about to take it.
+    /// Frees compacted changes, except a limited amount for readers that are about to consume them.
     fn compact(&mut self, revision: i64) {
         self.summary.compact(revision);
         let kept = self
@@ -242,7 +247,8 @@ impl<T> Watches<T> {
         }
     }
 
-    /// No watch is told of the revisions from `next` on: they came in a snapshot, or are too many. Each reads the history.
+    /// Makes all watches scan the history instead of dispatching the revisions from `next` on, because those
+    /// arrived in a snapshot or are too many.
     fn mark_all_behind(&mut self, next: i64, mut wake: impl FnMut(&T)) {
         for (_, feed) in &mut self.feeds {
             feed.drop_all_readers();
@@ -254,7 +260,7 @@ impl<T> Watches<T> {
         }
     }
 
-    /// The next changes of a watch: as many whole revisions as have `max_bytes`, and at least one.
+    /// A watch's next changes: as many whole revisions as fit in `max_bytes`, and at least one.
     pub fn next_batch(
         &mut self,
         WatchSlot(slot): WatchSlot,
@@ -315,7 +321,7 @@ impl<T> Watches<T> {
     }
 }
 
-/// Takes the wanted changes of whole revisions.
+/// Collects the matching changes, in whole revisions.
 fn collect_batch<'a>(
     changes: impl Iterator<Item = &'a Change>,
     accepts: impl Fn(&Version) -> bool,

@@ -1,4 +1,4 @@
-//! The keyspace against a model that keeps a whole copy of the keys for every revision.
+//! Tests the keyspace against a model that keeps a full copy of the keys for every revision.
 
 use berth_etcd3::kv::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, KeyValue, Operation, PutRequest, RangeRequest,
@@ -14,9 +14,9 @@ type Keys = BTreeMap<Bytes, KeyValue>;
 
 #[derive(Clone)]
 struct Model {
-    /// By revision; the first two are empty.
+    /// The keys at each revision; revisions 0 and 1 are empty.
     states: Vec<Keys>,
-    /// Each change: the key afterwards, and before.
+    /// Each change, as the new and the previous key-value.
     events: Vec<(KeyValue, Option<KeyValue>)>,
     leases: BTreeSet<i64>,
     compacted: i64,
@@ -28,7 +28,7 @@ fn within(key: &[u8], first: &[u8], end: &[u8]) -> bool {
 
 impl Model {
     fn revision(&self) -> i64 {
-        i64::try_from(self.states.len()).expect("few") - 1
+        i64::try_from(self.states.len()).expect("a small count") - 1
     }
 
     fn at(&self, revision: i64) -> &Keys {
@@ -54,7 +54,7 @@ impl Model {
         }
     }
 
-    /// Writes on a copy, which becomes the next revision if all went well and something has changed.
+    /// Applies writes to a copy, which becomes the next revision if they succeed and change something.
     fn step(&mut self, write: impl FnOnce(&mut Model, &mut Keys) -> Result<(), Error>) -> Result<(), Error> {
         let (mut keys, events) = (self.at(self.revision()).clone(), self.events.len());
         write(self, &mut keys).inspect_err(|_| self.events.truncate(events))?;
@@ -211,15 +211,15 @@ fn read(rng: &mut Rng, keyspace: &Keyspace, model: &Model) {
         .filter(|kv| within(&kv.key, &range.key, &range.range_end))
         .collect();
     kvs.sort_by_key(|kv| if by_age { -kv.mod_revision } else { 0 });
-    let count = i64::try_from(kvs.len()).expect("few");
+    let count = i64::try_from(kvs.len()).expect("a small count");
     let more = (1..count).contains(&range.limit);
-    kvs.truncate(usize::try_from(if more { range.limit } else { count }).expect("few"));
+    kvs.truncate(usize::try_from(if more { range.limit } else { count }).expect("a small count"));
     assert_eq!(actual, Ok((count, more, kvs)), "{range:?}");
 }
 
 fn rebuilt(keyspace: &Keyspace) -> Keyspace {
     let mut builder =
-        Builder::new(keyspace.revision(), keyspace.compacted(), keyspace.grants()).expect("sound");
+        Builder::new(keyspace.revision(), keyspace.compacted(), keyspace.grants()).expect("valid revisions");
     for (id, lease) in keyspace.leases() {
         builder.lease(id, lease.ttl, Some(lease.serial)).expect("a lease");
     }
@@ -231,7 +231,8 @@ fn rebuilt(keyspace: &Keyspace) -> Keyspace {
     builder.finish()
 }
 
-/// Takes the next changes of a watch that has had all before `next`; false if it has ended.
+/// Checks a watch's next batch, starting at revision `next`, against the model. Returns false if compaction
+/// cancelled the watch.
 fn check_next_batch(
     watches: &mut Watches<()>,
     (slot, spec, next): &mut (WatchSlot, WatchSpec, i64),
@@ -300,7 +301,7 @@ fn writes_historical_reads_watches_and_snapshots_match_the_model() {
         }
         assert!(
             model.revision() > 500 && model.compacted > 0,
-            "seed {seed} did little"
+            "seed {seed} exercised too little"
         );
     }
 }
@@ -369,11 +370,11 @@ fn unread_watch_lags_but_misses_no_events() {
     );
 }
 
-/// A watch of the keys `k…`, which takes only when it was woken or was told of more.
+/// A watch on the prefix `k` that reads only after a wake-up or a batch with `more` set.
 struct Reader {
     slot: WatchSlot,
     spec: WatchSpec,
-    /// The revisions that it has had.
+    /// The revisions received so far.
     received: Vec<i64>,
     is_due: bool,
 }
@@ -457,7 +458,7 @@ fn watches_sharing_a_span_miss_no_events_at_any_read_rate() {
     }
 }
 
-/// etcd-io/etcd#19179, and #16779 for the room.
+/// Regression test for etcd-io/etcd#19179 (lost events) and #16779 (space not freed).
 #[test]
 fn a_compaction_at_a_delete_frees_its_keys_and_keeps_its_events() {
     let mut keyspace = Keyspace::default();

@@ -1,20 +1,21 @@
-//! How many connections the clients of each address have.
+//! Limits the number of connections per client IP address.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// One client's addresses of IPv6 have at least so many first bits in common: it has all of such a network to choose from.
+/// IPv6 addresses with the same prefix of this length count as one client, since a client can use any address
+/// in its subnet.
 const IPV6_PREFIX_BITS: u32 = 64;
 
-/// The connections of a port, by the address that they come from.
+/// Counts a listener's connections by source address.
 #[derive(Debug)]
 pub(crate) struct AddressLimit {
     max_per_address: usize,
     counts: Mutex<BTreeMap<IpAddr, usize>>,
 }
 
-/// A connection that is counted until this is dropped.
+/// Counts one connection against its address until dropped.
 #[derive(Debug)]
 pub(crate) struct AddressPermit {
     address_limit: Arc<AddressLimit>,
@@ -22,7 +23,7 @@ pub(crate) struct AddressPermit {
 }
 
 impl AddressLimit {
-    /// So many connections of one address at most.
+    /// Allows at most `max_per_address` connections from each address.
     pub(crate) fn new(max_per_address: usize) -> AddressLimit {
         AddressLimit {
             max_per_address,
@@ -63,7 +64,7 @@ impl Drop for AddressPermit {
     }
 }
 
-/// What counts as one address.
+/// The key that connections are counted under: the IPv4 address, or the IPv6 /64 prefix.
 fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V4(address) => address.into(),
@@ -92,13 +93,13 @@ mod tests {
         drop((second, third, other));
         assert!(
             address_limit.counts().is_empty(),
-            "nothing is kept of those who left"
+            "no entries remain for disconnected clients"
         );
         let _six = (
             try_acquire("2001:db8::1").unwrap(),
             try_acquire("2001:db8::2").unwrap(),
         );
-        assert!(try_acquire("2001:db8:0:0:9::1").is_none(), "one network");
+        assert!(try_acquire("2001:db8:0:0:9::1").is_none(), "the same /64 prefix");
         assert!(try_acquire("2001:db8:0:1::1").is_some());
     }
 }

@@ -1,5 +1,5 @@
-//! Large states are freed aside, and slowly. The allocator sorts freed memory in the thread that next asks for some, which is the
-//! store's: a million keys that were freed at once held up all writes for seconds.
+//! Frees large states gradually on a background thread. The allocator consolidates freed memory on the next
+//! allocating thread, which is the store's, so freeing a million keys at once would stall writes for seconds.
 
 use std::time::Duration;
 use tokio::time::Instant;
@@ -7,14 +7,15 @@ use tokio::time::Instant;
 /// Freeing more keys than this at once would hold up requests for milliseconds.
 pub(crate) const MAX_INLINE_DROP_KEYS: usize = 10_000;
 
-/// In this time the requests that read a state have let go of it.
+/// Time allowed for in-flight readers to release an old state.
 const READER_GRACE_PERIOD: Duration = Duration::from_millis(500);
 
-/// The thread works for this long, and then rests [`PAUSE_FACTOR`] times as long as it has worked.
+/// The thread works for this long, then sleeps [`PAUSE_FACTOR`] times as long as it worked.
 const WORK_SLICE: Duration = Duration::from_micros(500);
 const PAUSE_FACTOR: u32 = 9;
 
-/// Has a thread of its own be the last to hold a state. It drops the pieces one by one, which frees what only this state has.
+/// Moves the last reference to a state to a new thread, which drops it chunk by chunk, freeing the data that
+/// is not shared.
 pub(crate) fn drop_in_background<P: Iterator>(chunks: impl FnOnce() -> P + Send + 'static) {
     let free = move || {
         std::thread::sleep(READER_GRACE_PERIOD);
@@ -29,6 +30,6 @@ pub(crate) fn drop_in_background<P: Iterator>(chunks: impl FnOnce() -> P + Send 
         }
     };
     if let Err(error) = std::thread::Builder::new().name("free".to_owned()).spawn(free) {
-        tracing::debug!(%error, "no thread frees the removed keys");
+        tracing::debug!(%error, "cannot spawn a thread to free removed keys");
     }
 }

@@ -1,4 +1,4 @@
-//! What waits in memory for readers that do not take it, over all connections: a bound on its bytes, and who goes at the bound.
+//! A global limit on memory buffered for slow readers, and the eviction policy at that limit.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use tokio::sync::oneshot;
 
-/// The account of what waits. At its bound, the connection whose reader has taken nothing for the longest time is cut, and
-/// streams that lag end.
+/// Tracks bytes buffered for slow readers. At the limit, the longest-stalled connection is closed and lagging
+/// streams end.
 #[derive(Debug)]
 pub(crate) struct Backlog {
     limit: usize,
@@ -19,7 +19,7 @@ pub(crate) struct Backlog {
 struct BacklogEntries {
     bytes: usize,
     next: u64,
-    /// In the order in which they began to wait. Who is taken out here sees the end of its channel.
+    /// Stalled responses, oldest first. Removing one closes its channel, which signals eviction.
     responses: BTreeMap<u64, (usize, oneshot::Sender<()>)>,
 }
 
@@ -31,7 +31,7 @@ impl BacklogEntries {
     }
 }
 
-/// An answer that waits for its reader; accounted for until it is dropped.
+/// A response that its client is not reading, counted in the backlog until dropped.
 #[derive(Debug)]
 pub(crate) struct StalledResponse {
     backlog: Arc<Backlog>,
@@ -39,7 +39,7 @@ pub(crate) struct StalledResponse {
     evicted: oneshot::Receiver<()>,
 }
 
-/// The text of an event that waits for its readers; accounted for until it is dropped.
+/// The backlog charge for an undelivered event, released on drop.
 #[derive(Debug)]
 pub(crate) struct EventCharge {
     backlog: Arc<Backlog>,
@@ -47,7 +47,7 @@ pub(crate) struct EventCharge {
 }
 
 impl Backlog {
-    /// With a bound in bytes.
+    /// Creates a backlog with a limit in bytes.
     pub(crate) fn new(limit: usize) -> Backlog {
         Backlog {
             limit,
@@ -55,8 +55,8 @@ impl Backlog {
         }
     }
 
-    /// A response begins to wait. It counts for at most 3/5 of the limit, so that the next event does not close the connection of
-    /// a large listing, while a second such listing does.
+    /// Registers a stalled response. It counts for at most 3/5 of the limit, so that a large listing is
+    /// evicted by a second one but not by the next event.
     pub(crate) fn add_response(self: &Arc<Self>, bytes: usize) -> StalledResponse {
         let bytes = bytes.min(self.limit / 5 * 3);
         let mut entries = self.entries();
@@ -79,8 +79,8 @@ impl Backlog {
         }
     }
 
-    /// The text of an event begins to wait, for however many readers. At the bound, the longest waiting answer makes room: a connection
-    /// that is cut lets go of the events that wait for it, too, but only then, so one has to do for one event.
+    /// Charges an event once for all its watchers. Over the limit, evicts only the oldest stalled response,
+    /// because a closed connection frees its queued events with some delay.
     pub(crate) fn add_event(self: &Arc<Self>, bytes: usize) -> EventCharge {
         let mut entries = self.entries();
         entries.bytes += bytes;
@@ -95,7 +95,7 @@ impl Backlog {
         }
     }
 
-    /// Cuts the connection that has waited for the longest time.
+    /// Evicts the longest-stalled connection.
     pub(crate) fn evict_oldest(&self) {
         let mut entries = self.entries();
         if let Some((_, (oldest, _))) = entries.responses.pop_first() {
@@ -103,12 +103,12 @@ impl Backlog {
         }
     }
 
-    /// Whether nothing more should wait.
+    /// Whether the backlog is over its limit.
     pub(crate) fn is_full(&self) -> bool {
         self.bytes() > self.limit
     }
 
-    /// The bytes that wait.
+    /// Total bytes in the backlog.
     pub(crate) fn bytes(&self) -> usize {
         self.entries().bytes
     }
@@ -130,7 +130,7 @@ impl Drop for EventCharge {
     }
 }
 
-/// Resolves when the connection is to be cut, to make room for others.
+/// Resolves when the connection is evicted and must close.
 impl Future for StalledResponse {
     type Output = ();
 
@@ -159,13 +159,13 @@ mod tests {
         assert_eq!(
             (backlog.bytes(), is_evicted(&mut first)),
             (100, false),
-            "the bound itself fits"
+            "exactly the limit fits"
         );
         let mut third = backlog.add_response(1);
         assert!(is_evicted(&mut first) && !is_evicted(&mut second) && !is_evicted(&mut third));
         assert_eq!(backlog.bytes(), 61);
         drop(first);
-        assert_eq!(backlog.bytes(), 61, "what was cut is not counted twice");
+        assert_eq!(backlog.bytes(), 61, "an evicted response is not subtracted twice");
         let mut large = backlog.add_response(1_000);
         let event = backlog.add_event(10);
         assert!(is_evicted(&mut second) && !is_evicted(&mut third) && !is_evicted(&mut large));

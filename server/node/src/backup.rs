@@ -1,11 +1,11 @@
-//! A backup: one snapshot of the state as one file, in checked frames; how it is made, checked and read.
+//! The backup file format: one store snapshot in checksummed frames. Writes, verifies and reads it.
 //!
 //! ```text
 //! berth-backup 1\n                               name and version; 2 if the cluster's records are encrypted
-//! kind, length, bytes, CRC-32C of all three      frames: 1, 4, length and 4 bytes; numbers highest first
-//!   H  the head: a JSON document                 first
-//!   C  eight bytes of number and a chunk         as many as there are
-//!   E  count, bytes of chunks, SHA-256           last; the hash is of all before this frame
+//! kind, length, bytes, CRC-32C of all three      frames: 1, 4, length and 4 bytes; integers are big-endian
+//!   H  the header: a JSON document               first
+//!   C  an 8-byte chunk number and the chunk      repeated
+//!   E  chunk count, chunk bytes, SHA-256         last; the hash covers everything before this frame
 //! ```
 
 pub(crate) mod etcd;
@@ -21,97 +21,97 @@ use berth_store::{CHUNK_BYTES, Chunks, Store};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-/// Backups that are read at the same time; one more is refused with 503. Each keeps alive what the state was at its
-/// beginning, so that many of them, read slowly, could take much memory.
+/// Maximum concurrent backup downloads; further requests get a 503. Each pins the state from when it started,
+/// so many slow downloads could use a lot of memory.
 pub(crate) const MAX_CONCURRENT_BACKUPS: usize = 2;
 
 const MAGIC: &[u8] = b"berth-backup 1\n";
 const MAGIC_ENCRYPTED: &[u8] = b"berth-backup 2\n";
-/// What the first line begins with in every version.
+/// The prefix of the first line in every format version.
 const MAGIC_PREFIX: &[u8] = b"berth-backup ";
 
 const HEADER_FRAME: u8 = b'H';
 const CHUNK_FRAME: u8 = b'C';
 const END_FRAME: u8 = b'E';
 
-/// Kind and length in front of a frame's bytes, and the checksum behind them.
+/// The sizes of a frame's prefix (kind and length), its trailing checksum, and a chunk number.
 const FRAME_PREFIX_BYTES: usize = 5;
 const FRAME_CRC_BYTES: usize = 4;
 const CHUNK_NUMBER_BYTES: usize = 8;
 
-/// The longest head that is read; what is written stays far below.
+/// Maximum accepted header size; real headers are much smaller.
 const MAX_HEADER_BYTES: usize = 64 << 10;
 const END_BYTES: usize = 48;
 
-/// What is made at a time for a reader: a backup holds no more than this in memory beside the state itself.
+/// Bytes generated per read. This limits a backup's memory use beyond the state itself.
 const BLOCK_BYTES: usize = 64 << 10;
 
-/// What a backup says about itself.
+/// A backup's metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupHeader {
-    /// Drawn for each backup: no two are the same.
+    /// A random id, unique to each backup.
     pub id: String,
-    /// The cluster it was taken from, in hexadecimal digits.
+    /// The source cluster's id, in hexadecimal.
     pub cluster: String,
-    /// The member it was taken from, in hexadecimal digits.
+    /// The source member's id, in hexadecimal.
     pub member: String,
-    /// That member's name.
+    /// The source member's name.
     pub name: String,
     /// The store's index (`X-Etcd-Index`).
     pub index: u64,
-    /// The last log entry in it.
+    /// The index of the last Raft log entry included.
     pub raft_index: u64,
-    /// The term in which it was taken.
+    /// The Raft term when the backup was taken.
     pub term: u64,
-    /// Keys and directories in it, hidden ones too.
+    /// The number of v2 keys and directories, including hidden ones.
     pub nodes: u64,
-    /// Keys of v3 in it.
+    /// The number of v3 keys.
     #[serde(default)]
     pub v3_keys: u64,
-    /// The revision of v3: 1 if nothing was ever written there, and 0 in a backup of an earlier version.
+    /// The v3 revision: 1 if v3 was never written to, and 0 in a backup from an earlier Berth version.
     #[serde(default)]
     pub revision: i64,
-    /// When it was taken, in seconds since 1970.
+    /// When the backup was taken, in Unix seconds.
     pub taken: u64,
-    /// The version of berth that made it.
+    /// The Berth version that created the backup.
     pub version: String,
-    /// Whether it has the records of a cluster of hosts, encrypted.
+    /// Whether the backup contains encrypted cluster records.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub encrypted: bool,
 }
 
-/// What is wrong with a backup.
+/// Why a backup is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// It does not begin as one.
-    #[error("it is no backup of berth")]
+    /// The file does not start with the backup magic.
+    #[error("the file is not a berth backup")]
     NotABackup,
-    /// A later version made it.
-    #[error("it is a backup of format {found:?}, this program knows 1 and 2")]
+    /// The backup has an unsupported, newer format.
+    #[error("unsupported backup format {found:?}, expected 1 or 2")]
     Version {
-        /// The version it names.
+        /// The format version in the file.
         found: String,
     },
-    /// It ends too early.
-    #[error("it is cut off at byte {at}")]
+    /// The file is truncated.
+    #[error("the file is truncated at byte {at}")]
     Truncated {
-        /// Where.
+        /// The byte offset at which the file ends.
         at: u64,
     },
-    /// The bytes are not those that were written.
-    #[error("it is damaged at byte {at}: {reason}")]
+    /// The file is corrupt.
+    #[error("the file is damaged at byte {at}: {reason}")]
     Damaged {
-        /// Where the frame begins.
+        /// The byte offset of the corrupt frame.
         at: u64,
-        /// What is wrong.
+        /// A description of the corruption.
         reason: &'static str,
     },
-    /// The frames are whole, but no state.
+    /// The frames are intact, but do not contain a valid store snapshot.
     #[error("its snapshot cannot be read")]
     Snapshot(#[from] berth_store::SnapshotError),
 }
 
-/// A backup on its way to whoever asked for it; made piece by piece as it is read.
+/// A backup being streamed to a client, generated incrementally as it is read.
 #[derive(Debug)]
 pub(crate) struct BackupBody {
     chunks: Chunks,
@@ -134,7 +134,7 @@ impl BackupBody {
         }
     }
 
-    /// The next piece; none behind the end.
+    /// The next block of the file; `None` after the end.
     pub(crate) fn next_block(&mut self) -> Option<Vec<u8>> {
         if self.is_finished {
             return None;
@@ -142,7 +142,7 @@ impl BackupBody {
         let mut out = Vec::with_capacity(BLOCK_BYTES + 2 * CHUNK_BYTES);
         if let Some(header) = self.header.take() {
             out.extend_from_slice(if header.encrypted { MAGIC_ENCRYPTED } else { MAGIC });
-            // Numbers and strings can always be written.
+            // Serializing numbers and strings cannot fail.
             append_frame(
                 &mut out,
                 HEADER_FRAME,
@@ -172,14 +172,14 @@ fn append_frame(out: &mut Vec<u8>, kind: u8, parts: &[&[u8]]) {
     let start = out.len();
     let length: usize = parts.iter().map(|part| part.len()).sum();
     out.push(kind);
-    // A head and a chunk are small.
+    // Headers and chunks are small, so the length always fits.
     out.extend_from_slice(&u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes());
     parts.iter().for_each(|part| out.extend_from_slice(part));
     let sum = crc32c::crc32c(&out[start..]);
     out.extend_from_slice(&sum.to_be_bytes());
 }
 
-/// What comes next in a backup that is read.
+/// The part of the backup that the parser expects next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ParseState {
     Magic,
@@ -188,13 +188,13 @@ enum ParseState {
     Done,
 }
 
-/// Checks a backup while it comes in, in pieces of any size. It holds no more than a frame of it.
+/// Verifies a backup incrementally, from input of any chunk size. Buffers at most one frame.
 #[derive(Debug)]
 pub struct BackupVerifier {
     state: ParseState,
-    /// What came and is not a whole frame yet.
+    /// Received bytes that do not form a complete frame yet.
     buffer: Vec<u8>,
-    /// Where `ahead` begins.
+    /// The file offset at which `buffer` starts.
     offset: u64,
     hash: Sha256,
     digest: [u8; 32],
@@ -219,18 +219,18 @@ impl Default for BackupVerifier {
 }
 
 impl BackupVerifier {
-    /// Takes the next bytes.
+    /// Feeds the next bytes of the backup.
     ///
     /// # Errors
-    /// The first damage.
+    /// If the backup is invalid or corrupt.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), BackupError> {
         self.read(bytes, |_, _| Ok(()))
     }
 
-    /// What the backup says about itself, if the whole of it came.
+    /// Returns the backup's header if the whole file was received.
     ///
     /// # Errors
-    /// When it is cut off.
+    /// If the backup is truncated.
     pub fn finish(self) -> Result<BackupHeader, BackupError> {
         let at = self.offset + self.buffer.len() as u64;
         match self.header {
@@ -239,7 +239,7 @@ impl BackupVerifier {
         }
     }
 
-    /// Takes the next bytes, and gives each whole chunk with its number.
+    /// Feeds the next bytes, and calls `on_chunk` with the number and data of each complete chunk.
     fn read(
         &mut self,
         bytes: &[u8],
@@ -259,7 +259,7 @@ impl BackupVerifier {
         Ok(())
     }
 
-    /// Takes the frame that begins at `from`, and gives its length; 0 if it is not whole yet.
+    /// Parses the frame at `from` and returns its length, or 0 if it is incomplete.
     fn parse_frame(
         &mut self,
         from: usize,
@@ -286,7 +286,7 @@ impl BackupVerifier {
         match kind {
             HEADER_FRAME => {
                 let header = serde_json::from_slice(body);
-                self.header = Some(header.map_err(|_| damaged("the head cannot be read"))?);
+                self.header = Some(header.map_err(|_| damaged("the header cannot be parsed"))?);
                 self.state = ParseState::Chunks;
             }
             CHUNK_FRAME => {
@@ -300,7 +300,7 @@ impl BackupVerifier {
                 self.digest = std::mem::take(&mut self.hash).finalize().into();
                 let sums = [self.count.to_be_bytes(), self.bytes.to_be_bytes()].concat();
                 if body != [&sums[..], &self.digest].concat() {
-                    return Err(damaged("chunks are missing, or not those that were written"));
+                    return Err(damaged("chunks are missing or modified"));
                 }
                 self.state = ParseState::Done;
             }
@@ -311,20 +311,18 @@ impl BackupVerifier {
     }
 }
 
-/// The longest frame of this kind, if it may come next.
+/// The maximum length for a frame of this kind, or an error if the kind is not expected next.
 fn max_frame_len(state: ParseState, kind: u8) -> Result<usize, &'static str> {
     match (state, kind) {
         (ParseState::Done, _) => Err("bytes follow the end"),
         (ParseState::Header, HEADER_FRAME) => Ok(MAX_HEADER_BYTES),
         (ParseState::Chunks, CHUNK_FRAME) => Ok(CHUNK_NUMBER_BYTES + CHUNK_BYTES),
         (ParseState::Chunks, END_FRAME) => Ok(END_BYTES),
-        (ParseState::Magic | ParseState::Header | ParseState::Chunks, _) => {
-            Err("a frame of another kind belongs there")
-        }
+        (ParseState::Magic | ParseState::Header | ParseState::Chunks, _) => Err("unexpected frame kind"),
     }
 }
 
-/// The bytes of the frame in front, if the whole of it is there.
+/// The payload of the first frame, if the frame is complete.
 fn frame_payload(buffer: &[u8], max_len: usize) -> Result<Option<&[u8]>, &'static str> {
     let Some((&[_, a, b, c, d], rest)) = buffer.split_first_chunk::<FRAME_PREFIX_BYTES>() else {
         return Ok(None);
@@ -345,7 +343,7 @@ fn frame_payload(buffer: &[u8], max_len: usize) -> Result<Option<&[u8]>, &'stati
     Ok(Some(body))
 }
 
-/// The length of the first line, 0 if it is not whole yet.
+/// Parses the magic line and returns its length, or 0 if it is incomplete.
 fn parse_magic(buffer: &[u8]) -> Result<usize, BackupError> {
     if buffer.starts_with(MAGIC) || buffer.starts_with(MAGIC_ENCRYPTED) {
         return Ok(MAGIC.len());

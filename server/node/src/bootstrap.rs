@@ -1,5 +1,5 @@
-//! How a member comes to be: alone, as one of those that form a cluster together, or as one that joins later; and under the identity that its data
-//! directory holds ever after.
+//! Member bootstrap: as a single member, as an initial member of a new cluster, or by joining an existing
+//! one. Later starts use the identity in the data directory.
 
 mod discovery;
 mod force;
@@ -22,20 +22,21 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The store's index before the first write of a client. A fresh single member of etcd stands there, because its own
-/// records (peer URLs, name and client URLs, cluster version) took these indexes, and clients' tests count on it.
+/// The store index before the first client write. A fresh single-member etcd starts here because its own
+/// records (peer URLs, name and client URLs, cluster version) use the earlier indexes, and client test suites
+/// rely on it.
 pub(crate) const FIRST_INDEX: u64 = 3;
 
-/// The longest tick: what is due expires with the next one, however slow the heart beats.
+/// Maximum tick length, so that TTLs expire promptly even with a long heartbeat interval.
 const MAX_TICK_MS: Millis = 100;
 
-/// What a request is waited for beside two election time-outs, as etcd has it.
+/// The request timeout is this plus two election timeouts, as in etcd.
 const BASE_REQUEST_TIMEOUT_MS: Millis = 5_000;
 
-/// Founders of a cluster: each costs every write a message, and more than a handful of voters help nobody.
+/// Maximum initial cluster size. Each member adds a message per write, and more than a few voters bring no benefit.
 const MAX_INITIAL_MEMBERS: usize = 15;
 
-/// The times of the settings in ticks, of which each heartbeat has as few as may be.
+/// Converts the configured durations to ticks, using as few ticks per heartbeat as possible.
 pub(crate) fn limits(config: &NodeConfig) -> Limits {
     let millis = |time: Duration| Millis::try_from(time.as_millis()).unwrap_or(Millis::MAX);
     let heartbeat = millis(config.heartbeat).max(1);
@@ -46,7 +47,7 @@ pub(crate) fn limits(config: &NodeConfig) -> Limits {
     Limits {
         tick_ms,
         heartbeat_ticks: count(heartbeat_ticks),
-        // Raft needs it to be longer than a heartbeat.
+        // Raft requires the election timeout to exceed the heartbeat interval.
         election_ticks: count(election.div_ceil(tick_ms).max(heartbeat_ticks + 1)),
         snapshot_count: config.snapshot_count,
         log_bytes: config.clients.shares().log.min(Limits::default().log_bytes),
@@ -55,7 +56,7 @@ pub(crate) fn limits(config: &NodeConfig) -> Limits {
     }
 }
 
-/// Asks the records of a domain, or waits for the members that form the cluster, if it is for these to say who they are.
+/// Resolves the initial cluster from DNS SRV records or a discovery URL, if either is configured.
 pub(crate) async fn discover(config: &mut NodeConfig) -> Result<(), BootstrapError> {
     if let Some((srv, token, existing)) = config.discovery_srv.take() {
         if Disk::has_member(&config.data_dir) {
@@ -67,7 +68,7 @@ pub(crate) async fn discover(config: &mut NodeConfig) -> Result<(), BootstrapErr
         let own_urls = advertised_peer_urls(config)?;
         let cluster = srv.members(&config.name, &own_urls, &token, existing).await?;
         let local_member = cluster.members.iter().find(|member| member.name == config.name);
-        // What the records say is what the others know.
+        // Advertise the URLs from the SRV records, since the other members use those.
         config.advertise_peer_urls = local_member.map_or(own_urls, |member| member.peer_urls.clone());
         config.initial_cluster = Some(cluster);
         return Ok(());
@@ -87,7 +88,7 @@ pub(crate) async fn discover(config: &mut NodeConfig) -> Result<(), BootstrapErr
     Ok(())
 }
 
-/// What others are told to use.
+/// The peer URLs to advertise.
 fn advertised_peer_urls(config: &NodeConfig) -> Result<Vec<String>, BootstrapError> {
     if !config.advertise_peer_urls.is_empty() {
         return Ok(config.advertise_peer_urls.clone());
@@ -98,8 +99,8 @@ fn advertised_peer_urls(config: &NodeConfig) -> Result<Vec<String>, BootstrapErr
     Ok(vec![peer_url(config, address)])
 }
 
-/// What a first start makes of the settings; a cluster that is there is asked. A directory that holds a member already goes on as
-/// that one, whatever is said about the forming of a cluster now.
+/// Derives the member's initial state from the config, querying the cluster when joining. If the data
+/// directory already holds a member, the bootstrap flags are ignored.
 pub(crate) async fn prepare_member(
     config: &NodeConfig,
     tls: Option<&Arc<Tls>>,
@@ -122,7 +123,7 @@ pub(crate) async fn prepare_member(
     }
 }
 
-/// This member in the list, if that is one that a cluster can be formed by, or joined.
+/// Validates the initial cluster and returns this member's entry in it.
 fn validate_initial_cluster<'a>(
     config: &NodeConfig,
     initial: &'a InitialCluster,
@@ -150,7 +151,7 @@ fn validate_initial_cluster<'a>(
     Ok(own)
 }
 
-/// A cluster that is formed anew.
+/// The initial state of a member of a new cluster.
 fn new_member(initial: &InitialCluster, own: &InitialMember, has_token: bool) -> NewMember {
     let token = has_token.then(|| initial.token.clone());
     if initial.members.len() == 1 {
@@ -199,7 +200,7 @@ pub(crate) fn check_urls(initial: &InitialCluster) -> Result<(), BootstrapError>
     Ok(())
 }
 
-/// Whether it is `http://HOST:PORT` or `https://HOST:PORT`.
+/// Whether the URL is `http://HOST:PORT` or `https://HOST:PORT`.
 fn is_peer_url(url: &str) -> bool {
     let rest = url
         .strip_prefix("http://")
@@ -217,7 +218,7 @@ fn sorted(urls: &[String]) -> Vec<&str> {
     urls
 }
 
-/// The same for all founders, and another one under each token.
+/// Derives a member ID from the peer URLs and cluster token, so all initial members compute the same ID.
 pub(crate) fn member_id(peer_urls: &[String], token: &str) -> u64 {
     let mut text = sorted(peer_urls).concat();
     text.push_str(token);
@@ -229,7 +230,7 @@ pub(crate) fn cluster_id(members: &BTreeSet<u64>) -> u64 {
     hash_id(&bytes)
 }
 
-/// The beginning of a digest; never 0.
+/// The first 8 bytes of the SHA-256 digest; never 0.
 fn hash_id(bytes: &[u8]) -> u64 {
     let digest = Sha256::digest(bytes);
     let mut first = [0; 8];
@@ -237,12 +238,12 @@ fn hash_id(bytes: &[u8]) -> u64 {
     u64::from_be_bytes(first).max(1)
 }
 
-/// The URL of the address for other members.
+/// The peer URL for a listen address.
 fn peer_url(config: &NodeConfig, address: SocketAddr) -> String {
     crate::listen::url(address, config.tls.peer_listen)
 }
 
-/// What this member tells others about itself; its id is known when the data directory is open.
+/// The attributes this member publishes. The ID is filled in once the data directory is open.
 pub(crate) fn local_member_attributes(
     config: &NodeConfig,
     client_urls: &[String],
@@ -271,7 +272,6 @@ pub(crate) fn local_member_attributes(
     }
 }
 
-/// The settings of a member.
 pub(crate) fn replica_config(origin: &MemberOrigin, limits: Limits) -> Result<ReplicaConfig, NodeError> {
     let id = origin.identity.member;
     let voters = if origin.joined {

@@ -1,14 +1,15 @@
-//! A member's memory budget, and everything that clients can make it hold (`docs/adr/0026-one-memory-budget.md`).
+//! A member's memory budget, covering all memory that clients can make it allocate
+//! (`docs/adr/0026-one-memory-budget.md`).
 //!
-//! | what | module | when its share is used up |
+//! | consumer | module | when its share is exhausted |
 //! |---|---|---|
-//! | connections, calls, watches | [`account`] | the connection that holds most is closed |
-//! | long requests | [`upload`] | they wait, and stalled senders fail |
+//! | connections, calls, watches | [`account`] | the connection using the most memory is closed |
+//! | large requests | [`upload`] | they wait, and stalled senders fail |
 //! | writes until they are applied | `Handle` | they wait |
-//! | long responses | [`response`] | they wait, and slow readers are closed |
-//! | old versions that readers keep | [`pin`] | those readers are closed |
+//! | large responses | [`response`] | they wait, and slow readers are closed |
+//! | old versions pinned by readers | [`pin`] | those readers are closed |
 //!
-//! A request takes these in the order of the table, so no two wait for each other.
+//! A request acquires memory in table order, which prevents deadlocks.
 
 mod account;
 mod limit;
@@ -30,36 +31,39 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// The longest wait for memory. Then the request fails with "too many requests".
+/// How long a request waits for memory before failing with "too many requests".
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The room for all detached work, and what a task takes of it.
+/// Total memory for detached tasks, and the overhead charged per task.
 const DETACHED_BYTES: usize = 2 << 20;
 const TASK_BYTES: usize = 4 << 10;
 
-/// How the memory is divided, in bytes. The rest is for the allocator, snapshots, copies in passing and the program itself.
+/// How the memory is divided, in bytes. The rest is for the allocator, snapshots, temporary copies and the
+/// program itself.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Shares {
     /// The keys of both APIs, with v3's history.
     pub(crate) keys: u64,
-    /// v2's last events.
+    /// The v2 event history.
     pub(crate) history: usize,
-    /// The log between two snapshots. As much may be kept for slow members, and come while a snapshot is written.
+    /// The Raft log between two snapshots. The same amount may be retained for slow followers, and appended
+    /// while a snapshot is written.
     pub(crate) log: u64,
-    /// Old versions, beside what the keys leave of their share.
+    /// Old versions pinned by readers, which may also use the free part of the keys' share.
     pinned: u64,
     pub(crate) connections: usize,
-    /// Each of the two pools for requests.
+    /// Size of each of the two request pools.
     requests: usize,
-    /// Each of the two pools for writes. Those of three members fit into what a leader takes before it commits.
+    /// Size of each of the two write pools. The pools of three members fit within the leader's limit on
+    /// uncommitted entries.
     writes: usize,
     pub(crate) responses: usize,
-    /// A response that is encoded as a whole.
+    /// Maximum size of a response that is not streamed.
     pub(crate) max_response: usize,
 }
 
 impl Shares {
-    /// An operator who raises v3's quota raises the share of the keys.
+    /// Raising the v3 quota also raises the keys' share of memory.
     pub(crate) fn new(memory: u64, quota: u64) -> Shares {
         let part = |divisor: u64| usize::try_from(memory / divisor).unwrap_or(usize::MAX);
         Shares {
@@ -80,9 +84,9 @@ impl Shares {
 pub(crate) struct Budget {
     pub(crate) shares: Shares,
     accounts: account::Accounts,
-    /// Bytes of long requests as they arrive. Nothing waits for it.
+    /// Pool for large request bodies, charged incrementally as they arrive. Never waited on.
     arrived: Pool,
-    /// The whole rest of a request that has found that pool empty.
+    /// Fallback pool: reserves the entire remainder of a request body when the incremental pool is exhausted.
     uploads: Pool,
     pub(crate) small_writes: Pool,
     pub(crate) large_writes: Pool,
@@ -91,10 +95,10 @@ pub(crate) struct Budget {
     responses: Pool,
     unsent: Mutex<response::UnsentResponses>,
     pins: Mutex<pin::Pins>,
-    /// What all unauthenticated connections share.
+    /// The allowance shared by all unauthenticated connections.
     unauthenticated: account::Allowance,
     next_id: AtomicU64,
-    /// The event loop keeps the following up to date. Users are switched on.
+    /// Whether authentication is enabled. The event loop updates this and the following fields.
     pub(crate) requires_login: AtomicBool,
     pub(crate) history_bytes: AtomicUsize,
     /// See [`berth_replica::Replica::snapshot_backlog`].
@@ -134,7 +138,7 @@ impl Budget {
         self.accounts.bytes() + pools.into_iter().map(Pool::used).sum::<usize>()
     }
 
-    /// Waits for room, and then does work that holds so many bytes on a task of its own, which goes on if its client leaves.
+    /// Waits for `bytes` of memory, then runs `work` on its own task, which continues if the client disconnects.
     pub(crate) async fn detach<T: Send + 'static>(
         &self,
         bytes: usize,

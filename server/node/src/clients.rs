@@ -1,10 +1,10 @@
-//! The ports for clients. This file has the whole URL surface on one screen.
+//! The client-facing server. This file lists all URL routes.
 //!
 //! ```text
-//!   listener ──► connection ──► direct ─────► v2::keys      plain requests of keys, in a loop of our own
+//!   listener ──► connection ──► direct ─────► v2::keys      fast path for simple key requests
 //!                     ├───────► hyper ──────► routes ──► v2, v3 as JSON, pages
 //!                     ├───────► http2 ──────► v3::grpc
-//!                     └───────► live                        answers that stay open
+//!                     └───────► live                        streaming responses
 //! ```
 
 mod connection;
@@ -27,9 +27,9 @@ use axum::routing::any;
 use connection::PortService;
 use std::sync::Arc;
 
-/// Everything but `/v2/keys`, which `PortService` hands to [`keys::answer`] without going through a router, as it is the path
-/// that has to be fast, and `/berth/transaction`, which goes to [`transaction::answer`] since it reads its body as that does.
-/// Methods are refused by the handlers, with etcd's words.
+/// All routes except `/v2/keys`, the hot path, and `/berth/transaction`, which reads its body the same way.
+/// `PortService` passes those directly to [`keys::answer`] and [`transaction::answer`]. The handlers reject
+/// unsupported methods with etcd's messages.
 fn routes(app: Arc<App>) -> Router {
     Router::new()
         .route("/v2/members", any(members::members))
@@ -64,11 +64,11 @@ fn routes(app: Arc<App>) -> Router {
         .with_state(app)
 }
 
-/// Connections to the addresses for figures. They come beside those of clients, out of the descriptors that these leave to the
-/// member; monitoring needs a few, and more wait.
+/// Connection limit for the metrics listeners, separate from the client limit and taken from the member's
+/// reserved file descriptors. Monitoring needs only a few; further connections wait.
 const MAX_METRICS_CONNECTIONS: usize = 64;
 
-/// What is served where only figures are asked for.
+/// Routes for the metrics listeners.
 fn metrics_routes(app: Arc<App>) -> Router {
     Router::new()
         .route("/health", any(health::health))
@@ -77,7 +77,7 @@ fn metrics_routes(app: Arc<App>) -> Router {
         .with_state(app)
 }
 
-/// Serves `/metrics` and `/health` until it is told to end.
+/// Serves `/metrics` and `/health` until shutdown.
 pub(crate) fn serve_metrics(
     listeners: Vec<BoundListener>,
     tls: Option<&Arc<Tls>>,
@@ -95,7 +95,7 @@ pub(crate) fn serve_metrics(
     )
 }
 
-/// Serves clients until it is told to end.
+/// Serves clients until shutdown.
 pub(crate) fn serve_clients(
     listeners: Vec<BoundListener>,
     tls: Option<&Arc<Tls>>,

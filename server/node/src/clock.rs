@@ -1,14 +1,13 @@
-//! The only clocks of the node: a monotonic one for the replica, the wall clock for what is shown to people.
+//! The node's clocks: a monotonic clock for the replica, and the wall clock for displayed timestamps.
 
 use berth_replica::Millis;
 use berth_store::View;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// Estimates of the offset between two clocks that differ by less than this are the same: an expiration that is
-/// read twice should not move with every scheduling delay.
+/// Clock offset changes below this are ignored, so that reported expiration times do not jitter with scheduling delays.
 const OFFSET_SLACK_MS: i64 = 20;
 
-/// A jump of the wall clock by more than this changes the expirations that are shown. Slewing stays below it.
+/// Wall clock jumps above this shift the reported expiration times. Slewing stays below it.
 const WALL_SLACK_MS: i64 = 500;
 
 /// The monotonic clock.
@@ -43,16 +42,16 @@ pub(crate) fn wall_ms() -> i64 {
     }
 }
 
-/// A state whose cluster time is further behind what is expected than this was stamped long ago, or time stood still.
+/// If an applied state's cluster time lags the estimate by more than this, the state is old or cluster time was paused.
 const LAG_THRESHOLD_MS: i64 = 2_000;
 
-/// Where all states in this time are behind, time stood still.
+/// If all applied states lag for this long, cluster time is assumed to have been paused.
 const LAG_WINDOW_MS: Millis = 5_000;
 
-/// How cluster time, which leases run on, relates to the clocks here. It serves rendering only.
+/// Offsets between the local clocks and cluster time, which drives lease expiry. Used only for rendering responses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ClockOffsets {
-    /// Cluster time minus monotonic time: what is known of it, never more than the truth.
+    /// A lower bound on cluster time minus monotonic time.
     cluster: i64,
     /// Wall clock minus monotonic time.
     wall: i64,
@@ -66,13 +65,13 @@ impl ClockOffsets {
         }
     }
 
-    /// Cluster time that counts from 1970.
+    /// Offsets that make cluster time equal Unix time.
     #[cfg(test)]
     pub(crate) fn common_headers() -> ClockOffsets {
         ClockOffsets { cluster: 0, wall: 0 }
     }
 
-    /// Learns that cluster time is that and stands still.
+    /// Records that cluster time is paused at `cluster_ms`.
     pub(crate) fn observe_paused(&mut self, cluster_ms: u64, now: Millis) {
         let observed = signed(cluster_ms) - signed(now);
         if (observed - self.cluster).abs() > WALL_SLACK_MS {
@@ -80,7 +79,7 @@ impl ClockOffsets {
         }
     }
 
-    /// Follows a jump of the wall clock.
+    /// Adjusts the offset after a wall clock jump.
     pub(crate) fn sync_wall_clock(&mut self, now: Millis) {
         let wall = wall_ms() - signed(now);
         if (wall - self.wall).abs() > WALL_SLACK_MS {
@@ -88,13 +87,13 @@ impl ClockOffsets {
         }
     }
 
-    /// Cluster time now: at least that of the state that is shown.
+    /// The estimated current cluster time, never earlier than that of `view`.
     pub(crate) fn cluster_now(&self, view: &View, now: Millis) -> u64 {
         let estimate = u64::try_from(self.cluster + signed(now)).unwrap_or(0);
         estimate.max(view.cluster_ms())
     }
 
-    /// The wall time, in milliseconds since 1970, of a moment of cluster time.
+    /// Converts cluster time to Unix milliseconds.
     pub(crate) fn to_wall_ms(&self, cluster_ms: u64) -> i64 {
         signed(cluster_ms)
             .saturating_sub(self.cluster)
@@ -102,13 +101,13 @@ impl ClockOffsets {
     }
 }
 
-/// Follows cluster time by the states that are applied.
+/// Estimates the cluster time offset from the timestamps of applied states.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TimeObserver {
     pub(crate) offsets: ClockOffsets,
     /// The cluster time of the newest state.
     newest_ms: u64,
-    /// Since when all states are behind, and the largest offset among them.
+    /// When applied states started lagging, and the largest offset observed since.
     behind: Option<(Millis, i64)>,
 }
 
@@ -121,7 +120,7 @@ impl TimeObserver {
         }
     }
 
-    /// Learns from a state's cluster time, which was stamped at `now` or before.
+    /// Updates the estimate from a state's cluster time, which was stamped no later than `now`.
     pub(crate) fn observe(&mut self, cluster_ms: u64, now: Millis) {
         if cluster_ms == self.newest_ms {
             return;
@@ -173,18 +172,18 @@ mod tests {
     fn expiration_shifts_after_time_pause_but_not_during_catch_up() {
         let mut times = TimeObserver::new(ClockOffsets::new(100_000, 0));
         let shown = times.offsets.to_wall_ms(200_000);
-        // This member was away, and catches up.
+        // The member was offline and is catching up.
         for old in 1..50 {
             times.observe(101_000 + old, 60_000 + old);
         }
         times.observe(161_000, 61_000);
         assert_eq!(times.offsets.to_wall_ms(200_000), shown);
-        // No time passed for an hour.
+        // Cluster time was paused for an hour.
         for (cluster_ms, now) in [(162_000, 3_662_000), (165_000, 3_665_000), (168_000, 3_668_000)] {
             times.observe(cluster_ms, now);
         }
         assert_eq!(times.offsets.to_wall_ms(200_000), shown + 3_600_000);
-        // The leader knows it at once.
+        // The leader learns of a pause immediately.
         times.offsets.observe_paused(168_000, 4_668_000);
         assert_eq!(times.offsets.to_wall_ms(200_000), shown + 4_600_000);
     }

@@ -1,4 +1,4 @@
-//! What a node is started with.
+//! Node configuration.
 
 use crate::budget::Shares;
 use crate::error::BootstrapError;
@@ -17,76 +17,74 @@ use tokio::sync::watch;
 pub struct NodeConfig {
     /// The member's name in `/v2/members` and `/v2/stats/self`.
     pub name: String,
-    /// Where log, snapshots and identity are kept; made if it is missing. One process at a time may use it.
+    /// Directory for the WAL, snapshots and member identity; created if missing. Only one process may use it at a time.
     pub data_dir: PathBuf,
-    /// Where clients are served without TLS; port 0 takes a free one, see [`crate::Node::client_addrs`].
+    /// Plaintext client listen addresses. Port 0 picks a free port; see [`crate::Node::client_addrs`].
     pub client_listen: Vec<SocketAddr>,
-    /// Where other members are served. A member of a cluster of several needs an address.
+    /// Peer listen addresses. A multi-member cluster requires at least one.
     pub peer_listen: Vec<SocketAddr>,
-    /// The URLs that members and machines lists tell clients; if empty, the addresses that are listened on.
+    /// Client URLs published in `/v2/members` and `/v2/machines`. Defaults to the listen addresses if empty.
     pub advertise_client_urls: Vec<String>,
-    /// The URLs that the members list tells other members; if empty, the address that is listened on.
+    /// Peer URLs published in the member list. Defaults to the listen address if empty.
     pub advertise_peer_urls: Vec<String>,
-    /// The members that form the cluster; `None`: this one alone. It counts at the first start only.
+    /// The initial members; `None` for a single-member cluster. Used on first start only.
     pub initial_cluster: Option<InitialCluster>,
-    /// A directory in another store where the members that form the cluster find each other. It counts at the first start only.
+    /// Discovery URL: a directory in another store where the initial members register. Used on first start only.
     pub discovery: Option<String>,
-    /// A domain whose SRV records name the members, the token of the cluster, and whether it is there already. It counts at the
-    /// first start only.
+    /// DNS SRV discovery settings, the cluster token, and whether the cluster already exists. Used on first start only.
     pub discovery_srv: Option<(SrvDiscovery, String, bool)>,
-    /// An HTTP proxy, `HOST:PORT` or `http://HOST:PORT`, by which the directory of `discovery` is asked.
+    /// HTTP proxy for `discovery` requests, as `HOST:PORT` or `http://HOST:PORT`.
     pub discovery_proxy: Option<String>,
-    /// The member in the data directory leaves its cluster and goes on alone, as a new one, with all that it has; see
+    /// Turns the member in the data directory into a new single-member cluster, keeping its data; see
     /// [`crate::Node::start`].
     pub force_new_cluster: bool,
     /// Entries applied between two snapshots.
     pub snapshot_count: u64,
-    /// Time between two heartbeats of a leader; at least a millisecond.
+    /// Leader heartbeat interval; at least 1 ms.
     pub heartbeat: Duration,
-    /// The shortest time without a heartbeat after which another leader is looked for.
+    /// Minimum time without a heartbeat before an election starts.
     pub election_timeout: Duration,
-    /// Origins whose pages may read answers: `SCHEME://HOST[:PORT]`, or `*` for all. Empty sends no headers of CORS.
+    /// Allowed CORS origins: `SCHEME://HOST[:PORT]`, or `*` for all. If empty, no CORS headers are sent.
     pub cors: Vec<String>,
-    /// The hosts that requests without TLS may name; empty, or with `*` among them: all. A page of another site whose name was
-    /// made to lead here names that.
+    /// Allowed `Host` header values for plaintext requests, to prevent DNS rebinding. Empty or `*` allows all.
     pub host_whitelist: Vec<String>,
-    /// Where `/metrics` and `/health` are served, and nothing else; with `true` over the TLS of clients.
+    /// Addresses that serve only `/metrics` and `/health`; `true` enables TLS with the client-facing settings.
     pub metrics_listen: Vec<(SocketAddr, bool)>,
-    /// What clients may hold open.
+    /// Client resource limits.
     pub clients: ClientLimits,
-    /// How much of its history v3 keeps.
+    /// Retention policy for v3 history.
     pub auto_compaction: AutoCompaction,
-    /// Certificates, and what is served with them.
+    /// TLS certificates and listeners.
     pub tls: NodeTls,
-    /// What `PUT /config/local/log` does; `None` refuses it.
+    /// Callback for `PUT /config/local/log`; `None` rejects the request.
     pub set_log_level: Option<SetLogLevel>,
-    /// Tells more of this process on the page of metrics.
+    /// Callback that adds other metrics of this process to `/metrics`.
     pub extra_metrics: Option<fn(&mut Page)>,
-    /// What the hosts of a cluster share with this member.
+    /// Set if this member is part of a cluster of container hosts.
     pub hosts: Option<HostsSettings>,
 }
 
-/// Settings of a member whose cluster belongs to hosts that run containers together.
+/// Settings of a member that is part of a cluster of container hosts.
 #[derive(Clone, Debug)]
 pub struct HostsSettings {
-    /// Requests with one of these in the header `Berth-Hosts-Key` come from a host. Only these may use the keys below
-    /// `/_berth/cluster`, and they may change the members whatever the users of the store are.
+    /// Keys that authenticate a host through the `Berth-Hosts-Key` header. Only hosts may access
+    /// `/_berth/cluster`, and they may change the membership regardless of the store's auth settings.
     pub keys: watch::Receiver<HostsKeys>,
-    /// The file with the authority's private keys. The first one encrypts the cluster's records in backups.
+    /// The file with the CA's private keys. The first key encrypts the cluster's records in backups.
     pub ca_keys: PathBuf,
-    /// Members that are added get votes only as long as that makes the number of voters odd: two voters are weaker than one. It
-    /// can be switched off while the member runs.
+    /// Promotes new members to voters only if the voter count ends up odd, since two voters are less
+    /// available than one. Can be disabled at runtime.
     pub odd_voters: Arc<AtomicBool>,
-    /// Answers what the page for people asks about hosts.
+    /// Serves the web UI's requests about hosts.
     pub pages: Arc<dyn HostPages>,
 }
 
-/// The secrets by which hosts are known. There are several while the cluster's authority is being replaced.
+/// The shared secrets that authenticate hosts. Several are valid during CA rotation.
 #[derive(Clone, Default)]
 pub struct HostsKeys {
-    /// Those that are valid.
+    /// The currently valid keys.
     pub accepted: Vec<String>,
-    /// How often credentials were revoked. Each time, the connections of all hosts and members are closed.
+    /// Number of credential revocations so far. Each one closes all host and peer connections.
     pub revocations: u64,
 }
 
@@ -96,17 +94,17 @@ impl std::fmt::Debug for HostsKeys {
     }
 }
 
-/// A document or a text, with its type; `None` if there is none.
+/// Resolves to a content type and body, or `None` if not found.
 pub type HostPage<'a> = Pin<Box<dyn Future<Output = Option<(&'static str, Vec<u8>)>> + Send + 'a>>;
 
-/// What the page for people shows of hosts.
+/// Provides host information to the web UI.
 pub trait HostPages: std::fmt::Debug + Send + Sync {
-    /// Answers for what follows `/berth/hosts/`. Who may not see secrets may not read the logs of containers.
+    /// Handles a path under `/berth/hosts/`. Reading container logs requires `may_see_secrets`.
     fn respond<'a>(&'a self, path: &'a str, may_see_secrets: bool) -> HostPage<'a>;
 }
 
 impl NodeConfig {
-    /// A member alone, with the usual times and limits, that nobody can reach yet.
+    /// A single-member config with default timeouts and limits, and no listeners.
     #[must_use]
     pub fn new(name: &str, data_dir: &Path) -> NodeConfig {
         NodeConfig {
@@ -137,23 +135,23 @@ impl NodeConfig {
     }
 }
 
-/// What clients may hold open, of all ports together where nothing else is said.
+/// Client resource limits, across all ports unless noted otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClientLimits {
     /// The bytes of memory that the member divides among its keys, its log and its clients.
     pub memory: u64,
-    /// Connections; more wait in the kernel's queue until others end. A low limit of open files lowers it.
+    /// Maximum connections; further ones wait in the listen backlog. A low open file limit reduces it.
     pub connections: usize,
-    /// Connections from one address (of IPv6, one /64 network); another one is closed at once.
+    /// Maximum connections per IP address (per /64 for IPv6); further ones are closed immediately.
     pub connections_per_address: usize,
-    /// Watches; another one is refused with 503. Each costs a connection, and some hundred bytes beside.
+    /// Maximum watches; further ones get a 503. Each uses a connection plus a few hundred bytes.
     pub watches: usize,
-    /// Those of the v3 API.
+    /// Limits of the v3 API.
     pub v3: V3Limits,
 }
 
 impl Default for ClientLimits {
-    /// Enough for ten thousand watchers behind one address, and no address can take all the places.
+    /// Allows ten thousand watchers behind one address, without letting one address take all connection slots.
     fn default() -> ClientLimits {
         let memory = crate::budget::memory_limit();
         ClientLimits {
@@ -172,24 +170,24 @@ impl ClientLimits {
     }
 }
 
-/// The limits of the v3 API. A member looks at them when it takes a request, so members may differ.
+/// Limits of the v3 API. They are checked by the member that receives a request, so they may differ between members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct V3Limits {
-    /// Bytes of keys, history and leases above which puts and grants are refused.
+    /// Storage quota for keys, history and leases. Above it, puts and lease grants are rejected.
     pub quota_bytes: u64,
-    /// Bytes of a write; at most [`V3Limits::MAX_REQUEST_BYTES`].
+    /// Maximum write request size; at most [`V3Limits::MAX_REQUEST_BYTES`].
     pub request_bytes: usize,
-    /// Operations in a transaction.
+    /// Maximum operations per transaction.
     pub txn_ops: usize,
-    /// How often a quiet watch that asked for it is told the revision; not zero.
+    /// Interval of progress notifications for idle watches that requested them. Must be nonzero.
     pub progress_interval: Duration,
 }
 
 impl V3Limits {
-    /// What fits into an entry of the log, beside the name of a user.
+    /// The largest request that fits in a log entry along with a user name.
     pub const MAX_REQUEST_BYTES: usize = berth_replica::MAX_ENTRY_BYTES - (1 << 10);
 
-    /// Those of etcd. The keyspace is in memory, so the quota is no more than a quarter of that.
+    /// etcd's defaults, with the quota capped at a quarter of `memory` because the keyspace is held in memory.
     #[must_use]
     pub fn for_memory(memory: u64) -> V3Limits {
         V3Limits {
@@ -201,55 +199,55 @@ impl V3Limits {
     }
 }
 
-/// How much of its history v3 keeps when no client compacts it.
+/// How much v3 history is retained if no client compacts it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AutoCompaction {
-    /// An hour; five minutes when the history takes half of the quota, and less when there is no other room.
+    /// One hour; five minutes once history uses half the quota, and less when out of space.
     Adaptive,
-    /// So much time.
+    /// Retain history for this duration.
     Periodic(Duration),
-    /// So many revisions.
+    /// Retain this many revisions.
     Revisions(u64),
-    /// All of it.
+    /// Never compact automatically.
     Never,
 }
 
-/// A domain whose records name the members, and who is asked for them.
+/// DNS SRV discovery settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SrvDiscovery {
-    /// The domain.
+    /// The domain to query.
     pub domain: String,
-    /// Tells several clusters of a domain apart: `_etcd-server-NAME._tcp` in place of `_etcd-server._tcp`.
+    /// Distinguishes clusters in the same domain: `_etcd-server-NAME._tcp` instead of `_etcd-server._tcp`.
     pub service_name: Option<String>,
-    /// The server that is asked; `None`: those of `/etc/resolv.conf`.
+    /// The DNS server to query; `None` uses `/etc/resolv.conf`.
     pub dns_server: Option<SocketAddr>,
 }
 
-/// The members that form a cluster.
+/// The initial cluster configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InitialCluster {
-    /// All of them, the one being started too.
+    /// All members, including this one.
     pub members: Vec<InitialMember>,
-    /// Tells clusters apart that are formed at the same URLs.
+    /// Distinguishes clusters bootstrapped with the same URLs.
     pub token: String,
-    /// The cluster is there already, and this member joins it.
+    /// Whether this member joins an existing cluster.
     pub existing: bool,
 }
 
-/// A member that forms a cluster.
+/// A member listed in `--initial-cluster`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InitialMember {
-    /// Its name.
+    /// The member's name.
     pub name: String,
-    /// Where the others reach it.
+    /// The member's peer URLs.
     pub peer_urls: Vec<String>,
 }
 
 impl InitialCluster {
-    /// Reads `NAME=URL[,NAME=URL..]`; a name that stands there several times has several URLs.
+    /// Parses `NAME=URL[,NAME=URL..]`. Repeating a name gives that member several URLs.
     ///
     /// # Errors
-    /// When a part is not of this form.
+    /// An entry is not of the form `NAME=URL`.
     pub fn parse(text: &str) -> Result<Vec<InitialMember>, BootstrapError> {
         let mut members: Vec<InitialMember> = Vec::new();
         for part in text.split(',') {
@@ -272,7 +270,7 @@ impl InitialCluster {
     }
 }
 
-/// A level of the log, as `/config/local/log` has them.
+/// A log level accepted by `/config/local/log`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogLevel {
     /// `CRITICAL` and `ERROR`.
@@ -287,12 +285,12 @@ pub enum LogLevel {
     Trace,
 }
 
-/// Changes the level of the process' log, which belongs to whoever starts the node.
+/// Callback that changes the process's log level. The logger is owned by the code that starts the node.
 #[derive(Clone)]
 pub struct SetLogLevel(Arc<dyn Fn(LogLevel) -> bool + Send + Sync>);
 
 impl SetLogLevel {
-    /// A way to change it; what it gives is whether it worked.
+    /// Wraps a callback that returns whether it succeeded.
     pub fn new(set: impl Fn(LogLevel) -> bool + Send + Sync + 'static) -> SetLogLevel {
         SetLogLevel(Arc::new(set))
     }

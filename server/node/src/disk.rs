@@ -1,12 +1,12 @@
-//! Everything durable of one member: who it is, its log, its snapshots of the state, and the lock on all of it.
+//! A member's data directory: its identity, WAL and snapshots, protected by a lock file.
 //!
 //! ```text
 //! lock                      held with flock while the member runs
-//! member                    version of this layout, identity, founders of the cluster
-//! acquaintances             the other members and their data directories
-//! claimed                   there when another cluster takes this member for one of its own
-//! forced                    there when the member left a cluster whose majority was lost
-//! removed                   there when the member has left its cluster for ever
+//! member                    layout version, identity, initial members
+//! acquaintances             known peers and the IDs of their data directories
+//! claimed                   present if another cluster claims this member
+//! forced                    present after --force-new-cluster
+//! removed                   present if the member was removed from its cluster
 //! log/<number>.wal          the write-ahead log (disk/log.rs)
 //! snapshots/<index>-<term>/ snapshots, the newest two (disk/snapshots.rs)
 //! ```
@@ -48,28 +48,29 @@ use std::sync::Arc;
 use std::time::Duration;
 use throttle::IoThrottle;
 
-/// The file that tells that another cluster misses this member.
+/// Marker file: another cluster claims this member as its own.
 const CLAIMED_MARKER: &str = "claimed";
 
-/// The file that tells of a cluster that was left by force.
+/// Marker file: `--force-new-cluster` has been applied.
 const FORCED_MARKER: &str = "forced";
 
-/// The file that keeps a removed member from starting.
+/// Marker file that prevents a removed member from starting.
 const REMOVED_MARKER: &str = "removed";
 
-/// The size of a log segment: few enough that changing over costs nothing, and two make a disk of 100 MB suffice.
+/// WAL segment size: large enough that rotation is rare, small enough that two segments suit a 100 MB disk.
 const SEGMENT_BYTES: u64 = 16 << 20;
 
-/// Free space that is left to others and to the snapshots, which let the log shrink. Below it no new proposals are taken.
+/// Free disk space reserved for other programs and for snapshots, which allow log compaction. Below it, new
+/// proposals are rejected.
 const RESERVE_BYTES: u64 = 32 << 20;
 
-/// How long a write waits for space when even the spare segment is used up; after that it fails.
+/// How long a write waits for disk space once the spare segment is also used up.
 const DISK_SPACE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How often a snapshot that was received is tried again while there is no space for it.
+/// Retry interval for saving a received snapshot while the disk is full.
 const SNAPSHOT_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Sizes; tests use small ones.
+/// Disk size and timeout settings; tests use small values.
 #[derive(Clone, Debug)]
 struct Options {
     segment_bytes: u64,
@@ -90,7 +91,7 @@ impl Default for Options {
     }
 }
 
-/// Everything durable of one member.
+/// A member's durable storage.
 #[derive(Debug)]
 pub(crate) struct Disk {
     log: Log,
@@ -98,51 +99,51 @@ pub(crate) struct Disk {
     metrics: Arc<DiskMetrics>,
     options: Options,
     data_dir: PathBuf,
-    /// An error came up: what is on disk is no longer known, and nothing more is written.
+    /// Set after an error: the on-disk state is unknown, so nothing more is written.
     stopped: bool,
-    /// Dropped last, so that nobody else opens the directory before the log's thread has ended.
+    /// Dropped last, so that the directory stays locked until the log's thread has exited.
     _lock: File,
 }
 
-/// A data directory that was opened.
+/// An opened data directory.
 #[derive(Debug)]
 pub(crate) struct OpenedDisk {
     pub(crate) disk: Disk,
     pub(crate) origin: MemberOrigin,
     pub(crate) known_peers: KnownPeers,
     pub(crate) claim_marker: ClaimMarker,
-    /// What it held.
+    /// The state recovered from disk.
     pub(crate) recovered: Recovered,
 }
 
 impl Disk {
-    /// Makes the directory when it is missing, takes its lock, and recovers. Blocks.
+    /// Creates the directory if missing, locks it, and recovers its state. Blocks.
     pub(crate) fn open(data_dir: &Path, new_member: &NewMember) -> Result<OpenedDisk, DiskError> {
         Disk::open_with(data_dir, new_member, Options::default())
     }
 
-    /// Whether a member was made in the directory, so that it goes on as that one.
+    /// Whether the directory already contains a member identity.
     pub(crate) fn has_member(data_dir: &Path) -> bool {
         data_dir.join("member").exists()
     }
 
-    /// Whether the member in the directory has left its cluster for ever.
+    /// Whether the directory's member was removed from its cluster.
     pub(crate) fn is_marked_removed(data_dir: &Path) -> bool {
         data_dir.join(REMOVED_MARKER).exists()
     }
 
-    /// The file that tells that the member has left a cluster by force; none if it has not.
+    /// The path of the `--force-new-cluster` marker file, if it exists.
     pub(crate) fn forced_marker(data_dir: &Path) -> Option<PathBuf> {
         let path = data_dir.join(FORCED_MARKER);
         path.exists().then_some(path)
     }
 
-    /// The member has left a cluster by force: it does not do so again by a flag that was forgotten. Blocks.
+    /// Records that `--force-new-cluster` was applied, so that a leftover flag does not apply it again. Blocks.
     pub(crate) fn mark_forced(&self) -> Result<(), DiskError> {
         files::write_atomic(&self.data_dir.join(FORCED_MARKER), b"")
     }
 
-    /// The member is one of a new cluster from now on, whose id is given. Blocks.
+    /// Assigns the member a new random cluster ID and returns it. Blocks.
     pub(crate) fn leave_cluster(&self, origin: &MemberOrigin) -> Result<u64, DiskError> {
         let cluster = files::random()?;
         let new_member = NewMember {
@@ -150,7 +151,7 @@ impl Disk {
                 member: origin.identity.member,
                 cluster,
             }),
-            // They say with whom the log began, until a snapshot takes its place.
+            // The initial members define the log's starting membership until a snapshot replaces the log.
             initial_members: origin.initial_members.clone(),
             joins: origin.joined,
             token: None,
@@ -159,7 +160,7 @@ impl Disk {
         Ok(cluster)
     }
 
-    /// The member has left its cluster for ever: it does not start from here again. Blocks.
+    /// Records that the member was removed, so that it cannot start from this directory again. Blocks.
     pub(crate) fn mark_removed(&self) -> Result<(), DiskError> {
         files::write_atomic(&self.data_dir.join(REMOVED_MARKER), b"")
     }
@@ -178,8 +179,8 @@ impl Disk {
         let (mut log, replay) = Log::open(&log_dir, &options, origin.is_none(), Arc::clone(&metrics))?;
         let origin = match origin {
             Some(origin) => origin,
-            // A first start that was cut off may leave an empty log. With anything in it this member has a past, and
-            // under a new identity it would break the promises it made.
+            // An interrupted first start may leave an empty log. With a non-empty log, a new identity would
+            // violate the member's earlier votes and acknowledgements.
             None if replay.is_empty() && snapshots.newest_first().is_empty() => {
                 MemberOrigin::create(&identity_path, new_member)?
             }
@@ -204,7 +205,7 @@ impl Disk {
         })
     }
 
-    /// One durable write. Blocks. After an error nothing more is written, and the process has to end.
+    /// Performs one durable write. Blocks. After an error nothing more is written, and the process must exit.
     pub(crate) fn persist(&mut self, persist: &Persist) -> Result<(), DiskError> {
         self.stop_on_error(|disk| {
             let mark = match &persist.snapshot {
@@ -222,8 +223,8 @@ impl Disk {
         })
     }
 
-    /// The replica no longer needs entries up to this index: segments that only serve them are removed soon, but for what
-    /// the older of the two snapshots needs.
+    /// Schedules removal of segments that only hold entries up to `through`, except those needed by the older
+    /// of the two snapshots.
     pub(crate) fn compact(&mut self, through: u64) -> Result<(), DiskError> {
         self.stop_on_error(|disk| disk.log.compact(through, disk.snapshots.keep_from()))
     }
@@ -233,12 +234,12 @@ impl Disk {
         self.snapshots.clone()
     }
 
-    /// Whether new proposals may be taken.
+    /// Whether there is enough disk space to accept new proposals.
     pub(crate) fn free_space(&self) -> FreeSpace {
         self.log.free_space()
     }
 
-    /// Whether the log, though it may not grow, has place for small writes beside those that are under way.
+    /// Whether the log, even if it cannot grow, has space for small writes in addition to those in flight.
     pub(crate) fn has_reserve(&self) -> bool {
         self.log.has_reserve()
     }
@@ -260,7 +261,7 @@ impl Disk {
         result
     }
 
-    /// A full disk may pass; the snapshot is built anew then.
+    /// Saves a received snapshot, retrying while the disk is full, since that may be temporary.
     fn save_received(&self, mark: &SnapshotMeta, store: &Store) -> Result<(), DiskError> {
         let mut waited = Duration::ZERO;
         loop {

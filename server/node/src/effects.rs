@@ -1,4 +1,4 @@
-//! What the replica asks for, done: the log, the answers, the watches, the published view, the snapshots.
+//! Executes the replica's effects: WAL writes, replies, watch events, publishing the view, and snapshots.
 
 use crate::background_drop::{MAX_INLINE_DROP_KEYS, drop_in_background};
 use crate::clock::TimeObserver;
@@ -22,10 +22,10 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Of the thread that writes a snapshot. It gets a tenth of what another thread gets that wants the same processor.
+/// Nice value of the snapshot thread. It gets a tenth of the CPU time of a competing thread.
 const SNAPSHOT_NICENESS: i32 = 10;
 
-/// What readers can tell two states apart by. What is proposed but not applied does not count.
+/// The reader-visible identity of a state. Excludes proposals that are not applied yet.
 #[derive(PartialEq)]
 struct StateVersion {
     index: u64,
@@ -53,31 +53,31 @@ pub(crate) struct Effects {
     disk: Disk,
     pub(crate) shared: Arc<Shared>,
     pub(crate) hub: WatchHub,
-    /// Writes without an answer; the replica bounds them.
+    /// Writes awaiting a reply. The replica limits their number.
     pub(crate) proposals: HashMap<RequestId, PendingReply>,
-    /// Quorum reads without an answer; the replica bounds them.
+    /// Quorum reads awaiting a reply. The replica limits their number.
     pub(crate) reads: HashMap<RequestId, oneshot::Sender<Result<Millis, ReplyError>>>,
     times: TimeObserver,
-    /// What was published last.
+    /// The version of the last published state.
     published: StateVersion,
-    /// What the watches of v3 were given last.
+    /// The keyspace last passed to the v3 watches.
     watched_keyspace: Arc<Keyspace>,
-    /// Where a snapshot's thread reports.
+    /// Channel on which the snapshot thread reports completion.
     requests: SyncSender<Request>,
     snapshot: Option<JoinHandle<()>>,
-    /// Where a compacted history is freed.
+    /// Runtime used to drop compacted history off the event loop.
     runtime: tokio::runtime::Handle,
     inputs: Vec<Input>,
     pub(crate) peers: Peers,
-    /// The membership is another than the one that `peers` follows.
+    /// The membership changed, and `peers` has not been updated yet.
     pub(crate) membership_changed: bool,
-    /// The member is the store of a host in a cluster of hosts.
+    /// Whether this member is the store of a container host in a cluster.
     pub(crate) is_host_store: bool,
-    /// The cluster has removed this member, whose replica takes no input any more.
+    /// This member was removed from the cluster; its replica accepts no more input.
     pub(crate) is_removed: bool,
-    /// A change of the membership that this member makes by itself, without an answer.
+    /// The pending membership change that this member initiated itself, if any.
     pub(crate) internal_change: Option<RequestId>,
-    /// Changes of the membership without an answer; one at a time is made, and the others are refused.
+    /// Membership changes awaiting a reply. Only one runs at a time; the others are rejected.
     pub(crate) changes: HashMap<RequestId, oneshot::Sender<ChangeOutcome>>,
 }
 
@@ -116,12 +116,12 @@ impl Effects {
         }
     }
 
-    /// Whether renewals still fit into the log, which cannot grow.
+    /// Whether renewals still fit in the WAL when it cannot grow.
     pub(crate) fn has_reserve(&self) -> bool {
         self.disk.has_reserve()
     }
 
-    /// Lets readers see the state, before any answer tells of it.
+    /// Publishes the state to readers. Must run before any reply that reflects it.
     pub(crate) fn publish(&mut self, replica: &Replica, now: Millis) {
         let (budget, store) = (&self.shared.budget, replica.store());
         budget
@@ -149,7 +149,7 @@ impl Effects {
         free_removed(&before.view, &self.shared);
     }
 
-    /// Hands the watches of v3 what is published, with the changes that a compaction of the same batch took.
+    /// Advances the v3 watches to the published keyspace, including changes compacted in the same batch.
     pub(crate) fn feed_watches(&mut self, effects: &[Effect], keyspace: &Arc<Keyspace>) {
         if Arc::ptr_eq(&self.watched_keyspace, keyspace) {
             return;
@@ -163,7 +163,7 @@ impl Effects {
         self.watched_keyspace = Arc::clone(keyspace);
     }
 
-    /// Follows the wall clock, and cluster time where that stands still.
+    /// Updates the clock offsets after a wall clock jump or while cluster time is paused.
     pub(crate) fn tick(&mut self, paused_time: Option<u64>, now: Millis) {
         let times = &mut self.times.offsets;
         let before = *times;
@@ -182,8 +182,8 @@ impl Effects {
         }
     }
 
-    /// Carries out a batch. Answers go out before the writes, none of which they depend on; gives the number of the last
-    /// write, all of which are on disk then.
+    /// Executes a batch of effects. Replies are sent before the WAL writes, on which they never depend.
+    /// Returns the sequence number of the last write, after all are on disk.
     pub(crate) fn execute(&mut self, effects: Vec<Effect>) -> Option<u64> {
         let mut writes = Vec::new();
         for effect in effects {
@@ -222,7 +222,7 @@ impl Effects {
                 Effect::TakeSnapshot { meta: mark, store } => self.take_snapshot(mark, store),
                 Effect::Compact { through } => {
                     if let Err(error) = self.disk.compact(through) {
-                        exit_with_error("the log could not be cut", &error);
+                        exit_with_error("cannot compact the log", &error);
                     }
                 }
                 Effect::Send(message) => self.peers.send(message),
@@ -239,7 +239,7 @@ impl Effects {
                 Effect::MembershipChanged => self.membership_changed = true,
                 Effect::NotifyRemoved { to } => self.peers.send_removed(to),
                 Effect::Removed => self.handle_removal(),
-                Effect::Fatal(error) => exit_with_error("the replica cannot go on", &error),
+                Effect::Fatal(error) => exit_with_error("fatal replica error", &error),
             }
         }
         let pending = self.proposals.len() as u64;
@@ -247,12 +247,12 @@ impl Effects {
         writes.into_iter().map(|persist| self.write(persist)).last()
     }
 
-    /// Inputs that carrying out the last batch led to.
+    /// Takes the replica inputs produced while executing the last batch.
     pub(crate) fn take_inputs(&mut self) -> Vec<Input> {
         std::mem::take(&mut self.inputs)
     }
 
-    /// The last snapshot is waited for: its thread uses the data directory.
+    /// Shuts down, waiting for the snapshot thread because it uses the data directory.
     pub(crate) fn finish(mut self) {
         self.hub.shutdown();
         self.disk.snapshots().set_awaited(true);
@@ -277,15 +277,16 @@ impl Effects {
     }
 
     fn reply_to_change(&mut self, reply: ChangeReply) {
-        tracing::debug!(outcome = ?reply.outcome, "a change of the membership is answered");
+        tracing::debug!(outcome = ?reply.outcome, "membership change finished");
         self.internal_change.take_if(|id| *id == reply.id);
         if let Some(reply_tx) = self.changes.remove(&reply.id) {
-            // Its client may have left.
+            // The client may have disconnected.
             drop(reply_tx.send(self.change_outcome(reply.outcome)));
         }
     }
 
-    /// Whether the leader leads for less than an election's time: it may not have heard of all that are up.
+    /// Whether the leader was elected less than an election timeout ago, and so may not have heard from all
+    /// live members.
     pub(crate) fn is_new_leader(&self) -> bool {
         let cluster = self.peers.cluster();
         let elapsed = cluster.clock.now().saturating_sub(cluster.leader_changed_at());
@@ -300,19 +301,19 @@ impl Effects {
         }
     }
 
-    /// This member has no place in the cluster any more, and its directory is of no use to it. The process of a host goes on:
-    /// it has an engine too, and exchanges the store by itself.
+    /// Marks the data directory as removed from the cluster and exits. A host's process keeps running
+    /// instead: it also runs the container engine, and replaces its store itself.
     fn handle_removal(&mut self) {
         if let Err(error) = self.disk.mark_removed() {
-            tracing::error!(error = %chain(&error), "the removal was not noted in the data directory");
+            tracing::error!(error = %chain(&error), "cannot record the removal in the data directory");
         }
         self.is_removed = true;
         if self.is_host_store {
             return;
         }
         tracing::error!(
-            "this member was removed from the cluster for ever; ending. To take part again it is added anew, and starts \
-             with an empty data directory"
+            "this member was removed from the cluster permanently; exiting. To rejoin, add it again and \
+             start it with an empty data directory"
         );
         std::process::exit(1)
     }
@@ -320,12 +321,12 @@ impl Effects {
     fn write(&mut self, persist: Persist) -> u64 {
         Metrics::add(&self.shared.metrics.batches, 1);
         Metrics::add(&self.shared.metrics.entries, persist.entries.len() as u64);
-        // After a failed write or sync nobody knows what is on disk: the only safe thing is to start over from it.
+        // After a failed write or fsync the on-disk state is unknown, so the only safe option is to exit and recover.
         self.shared
             .metrics
             .set_write_started(Some(self.peers.cluster().clock.now()));
         if let Err(error) = self.disk.persist(&persist) {
-            exit_with_error("the log could not be written", &error);
+            exit_with_error("cannot write the log", &error);
         }
         self.shared.metrics.set_write_started(None);
         for message in persist.send_after {
@@ -341,7 +342,7 @@ impl Effects {
     }
 
     fn take_snapshot(&mut self, mark: SnapshotMeta, store: Box<Store>) {
-        // The replica asks for one at a time, so the last one is done.
+        // The replica requests one snapshot at a time, so the previous thread has finished.
         self.join_snapshot();
         let snapshots = self.disk.snapshots();
         let requests = self.requests.clone();
@@ -350,18 +351,18 @@ impl Effects {
         let clock = self.peers.cluster().clock;
         let save = move || {
             if let Err(error) = rustix::process::nice(SNAPSHOT_NICENESS) {
-                tracing::debug!(%error, "the snapshot is written at the priority of requests");
+                tracing::debug!(%error, "cannot lower the snapshot thread's priority");
             }
             let started = clock.now();
             let result: Result<(), DiskError> = snapshots.save(&mark, &store);
             let took = Duration::from_millis(clock.now().saturating_sub(started));
             shared.metrics.record_snapshot(result.is_ok(), took);
             if let Err(error) = &result {
-                tracing::error!(index, error = %chain(error), "snapshot not saved; the log is kept until one is");
+                tracing::error!(index, error = %chain(error), "snapshot not saved; keeping the log until a snapshot succeeds");
             }
             free_removed(&store.view(), &shared);
             let saved = result.is_ok();
-            // A loop that has ended needs no report.
+            // The event loop may already have stopped.
             drop(requests.send(Request::SnapshotDone { index, saved }));
         };
         match std::thread::Builder::new()
@@ -370,7 +371,7 @@ impl Effects {
         {
             Ok(thread) => self.snapshot = Some(thread),
             Err(error) => {
-                tracing::error!(index, %error, "snapshot not saved: no thread");
+                tracing::error!(index, %error, "snapshot not saved: cannot spawn a thread");
                 self.inputs.push(Input::SnapshotFailed { index });
             }
         }
@@ -385,7 +386,7 @@ impl Effects {
     }
 }
 
-/// Frees what a state has beyond the published one, if that is much.
+/// Frees an old view in the background if it has many more keys than the published one.
 fn free_removed(before: &View, shared: &Shared) {
     if before.len() > shared.published.load().view.len() + MAX_INLINE_DROP_KEYS {
         let before = before.clone();
@@ -393,8 +394,8 @@ fn free_removed(before: &View, shared: &Shared) {
     }
 }
 
-/// Says why, and ends. What was acknowledged is on disk; what was not must not be.
+/// Logs the error and exits. Acknowledged writes are on disk, and nothing more may be acknowledged.
 fn exit_with_error(context: &str, error: &(dyn std::error::Error + 'static)) -> ! {
-    tracing::error!(error = %chain(error), "{context}; ending");
+    tracing::error!(error = %chain(error), "{context}; exiting");
     std::process::exit(1)
 }

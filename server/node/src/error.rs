@@ -1,4 +1,4 @@
-//! Why a node cannot start.
+//! Node startup errors.
 
 use crate::disk::DiskError;
 use crate::tls::TlsError;
@@ -7,251 +7,252 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-/// A node did not start.
+/// Failure to start a node.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
     /// No client address was given.
     #[error("no client address to listen on")]
     NoAddress,
-    /// An address cannot be listened on: in use, not of this machine, or not permitted.
+    /// An address cannot be bound: it is in use, not local, or not permitted.
     #[error("{flag} {address}{}", holder_suffix(.holder.as_deref()))]
     Listen {
-        /// The flag that names it.
+        /// The flag that specified the address.
         flag: String,
-        /// The process that has it, if that is known.
+        /// The process using the address, if known.
         holder: Option<String>,
         /// The address.
         address: SocketAddr,
-        /// What the system said.
+        /// The OS error.
         #[source]
         source: io::Error,
     },
     /// The data directory is in use, damaged, or cannot be read or written.
     #[error("{}", open_error_context(.0))]
     Disk(#[from] DiskError),
-    /// What the disk held does not make a member.
-    #[error("cannot go on from what the data directory holds")]
+    /// The replica cannot be restored from the recovered data.
+    #[error("cannot recover from the data directory")]
     Replica(#[from] ReplicaError),
-    /// What was said about the forming of the cluster cannot be.
+    /// Cluster bootstrap failed.
     #[error(transparent)]
     Bootstrap(#[from] BootstrapError),
     /// The member was removed from its cluster.
     #[error(
-        "{}: the member of this data directory was removed from its cluster for ever; to take part again it is added anew, \
-         and starts with an empty one", path.display()
+        "{}: the member of this data directory was removed from its cluster permanently; to rejoin, add it \
+         again and start it with an empty data directory", path.display()
     )]
     Removed {
         /// The data directory.
         path: PathBuf,
     },
-    /// There is no member that could leave its cluster.
+    /// `--force-new-cluster` was given, but the data directory holds no member.
     #[error("--force-new-cluster: {} holds no member of a cluster", path.display())]
     NothingToForce {
         /// The data directory.
         path: PathBuf,
     },
-    /// The cluster is not lost.
+    /// `--force-new-cluster` was given, but the cluster still has a quorum.
     #[error(
-        "--force-new-cluster: the cluster is not lost: {reachable} still answer, and with this member they are a majority \
+        "--force-new-cluster: the cluster is not lost: {reachable} still respond, and with this member they are a majority \
          ({needed} of {voters}); start it without the flag"
     )]
     QuorumNotLost {
-        /// The other voters that answer.
+        /// Peer URLs of the members that responded.
         reachable: String,
-        /// How many votes are a majority.
+        /// The quorum size.
         needed: usize,
-        /// How many there are.
+        /// The number of voters.
         voters: usize,
     },
-    /// It was done before, and the cluster has grown since.
+    /// `--force-new-cluster` was already applied, and the cluster has grown since.
     #[error(
-        "--force-new-cluster: this was done already, and the cluster has other members again; take the flag away. To do it \
-         once more remove {}", path.display()
+        "--force-new-cluster: this was done already, and the cluster has other members again; remove the \
+         flag. To force it again, remove {}", path.display()
     )]
     AlreadyForced {
-        /// The file that tells.
+        /// The marker file.
         path: PathBuf,
     },
     /// Certificates are missing, contradict each other or cannot be used.
     #[error(transparent)]
     Tls(#[from] TlsError),
-    /// The only member does not lead itself.
-    #[error("the only member does not become the leader")]
+    /// A single-member cluster failed to elect itself.
+    #[error("the only member failed to become leader")]
     NoLeader,
     /// The event loop's thread did not start.
     #[error("cannot start a thread")]
     Thread(#[source] io::Error),
-    /// The system has no random numbers.
+    /// The OS random number generator failed.
     #[error("cannot read random numbers")]
     Random(#[source] io::Error),
-    /// The event loop ended while it was starting.
-    #[error("the event loop ended while it was starting")]
+    /// The event loop exited during startup.
+    #[error("the event loop exited during startup")]
     EventLoopExited,
 }
 
-/// What the flags say about the forming of the cluster cannot be.
+/// Invalid bootstrap flags, or a failure to discover or join the cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum BootstrapError {
-    /// A part of the list has another form.
+    /// An `--initial-cluster` entry is not `NAME=URL`.
     #[error("--initial-cluster: {part:?} is not NAME=URL")]
     InvalidEntry {
-        /// The part.
+        /// The invalid entry.
         part: String,
     },
-    /// A URL has another form.
+    /// A peer URL is malformed.
     #[error("--initial-cluster: {url:?} is not http://HOST:PORT or https://HOST:PORT")]
     InvalidUrl {
         /// The URL.
         url: String,
     },
-    /// A URL stands there twice.
+    /// A peer URL is listed twice.
     #[error("--initial-cluster: {url} is named twice")]
     DuplicateUrl {
         /// The URL.
         url: String,
     },
-    /// There are too many.
+    /// `--initial-cluster` lists too many members.
     #[error("--initial-cluster: more than {limit} members")]
     TooManyMembers {
-        /// The most there may be.
+        /// The maximum number of members.
         limit: usize,
     },
-    /// The member itself is missing.
+    /// `--initial-cluster` does not list this member.
     #[error("--initial-cluster: it does not name this member, {name:?} (--name)")]
     SelfNotListed {
         /// The member's name.
         name: String,
     },
-    /// The member has other URLs there.
+    /// This member's advertised URLs differ from those in `--initial-cluster`.
     #[error("--initial-advertise-peer-urls: {advertised}, but --initial-cluster has {listed} for {name:?}")]
     UrlMismatch {
         /// The member's name.
         name: String,
-        /// Those of the list.
+        /// The URLs in `--initial-cluster`.
         listed: String,
-        /// Those of the member.
+        /// The advertised URLs.
         advertised: String,
     },
-    /// None of the members named answers.
-    #[error("--initial-cluster-state existing: no member of the cluster answers: {errors}")]
+    /// None of the listed members responded.
+    #[error("--initial-cluster-state existing: no cluster member responded: {errors}")]
     Unreachable {
-        /// What each of them did.
+        /// The error for each member.
         errors: String,
     },
-    /// The list names nobody else.
-    #[error("--initial-cluster-state existing: --initial-cluster names no other member that could be asked")]
+    /// `--initial-cluster` lists no other member to join through.
+    #[error("--initial-cluster-state existing: --initial-cluster names no other member to contact")]
     NoOtherMembers,
-    /// The cluster does not know the member.
+    /// The member has not been added to the cluster.
     #[error(
         "--initial-cluster-state existing: the cluster has no member at {urls}: add it first, with 'berth member add {name} {urls}'"
     )]
     NotAdded {
         /// The member's name.
         name: String,
-        /// Its URLs in the list.
+        /// The member's URLs in `--initial-cluster`.
         urls: String,
     },
-    /// The cluster has more members, or fewer.
+    /// The cluster's member count differs from `--initial-cluster`.
     #[error("--initial-cluster: it names {listed} members, but the cluster has {found}: {list}")]
     MemberCountMismatch {
-        /// Members of the list.
+        /// The number of members in `--initial-cluster`.
         listed: usize,
-        /// Members of the cluster.
+        /// The actual number of members.
         found: usize,
-        /// Those of the cluster, as the flag has them.
+        /// The actual members, in `--initial-cluster` syntax.
         list: String,
     },
-    /// A member of the list is no member of the cluster.
+    /// A member in `--initial-cluster` is not in the cluster.
     #[error("--initial-cluster: the cluster has no member at {urls}, where it names {name:?}; it has {list}")]
     UnknownMember {
-        /// The member's name in the list.
+        /// The member's name in `--initial-cluster`.
         name: String,
-        /// Its URLs there.
+        /// The member's URLs in `--initial-cluster`.
         urls: String,
-        /// The members of the cluster, as the flag has them.
+        /// The actual members, in `--initial-cluster` syntax.
         list: String,
     },
-    /// The cluster was formed with another token.
-    #[error("--initial-cluster-token: the cluster was formed with another one than {token:?}")]
+    /// The cluster was bootstrapped with a different token.
+    #[error("--initial-cluster-token: the cluster was bootstrapped with a token other than {token:?}")]
     TokenMismatch {
-        /// The token of the flag.
+        /// The value of `--initial-cluster-token`.
         token: String,
     },
-    /// The member has a past.
+    /// The member has already started once with a different data directory.
     #[error(
-        "--initial-cluster-state existing: member {id:x} ({name:?}) has started before, with another data directory: remove it and add it anew"
+        "--initial-cluster-state existing: member {id:x} ({name:?}) has started before, with another data \
+         directory: remove it and add it again"
     )]
     AlreadyStarted {
-        /// Its id.
+        /// The member's ID.
         id: u64,
-        /// Its name.
+        /// The member's name.
         name: String,
     },
-    /// Others could not reach the member.
-    #[error("--listen-peer: a member of a cluster of several needs an address for the others")]
+    /// A member of a multi-member cluster has no peer listen address.
+    #[error("--listen-peer: a multi-member cluster requires a peer address")]
     NoPeerAddress,
-    /// Both say who the members are.
-    #[error("--discovery: not together with --initial-cluster")]
+    /// Both `--discovery` and `--initial-cluster` were given.
+    #[error("--discovery: cannot be used with --initial-cluster")]
     DiscoveryConflict,
-    /// The discovery URL has another form.
+    /// The discovery URL is malformed.
     #[error("--discovery: {url:?} is not http://HOST[:PORT]/DIRECTORY")]
     DiscoveryUrl {
         /// The URL.
         url: String,
     },
-    /// The proxy on the way to it has another form.
+    /// The discovery proxy address is malformed.
     #[error("--discovery-proxy: {text:?} is not HOST:PORT or http://HOST:PORT")]
     DiscoveryProxy {
-        /// What was said.
+        /// The invalid value.
         text: String,
     },
-    /// The directory does not say how many members there will be.
+    /// The discovery directory has no valid cluster size.
     #[error("--discovery: {url}/_config/size is not a number of members")]
     DiscoverySize {
         /// The URL.
         url: String,
     },
-    /// As many members as there may be are registered.
+    /// The expected number of members has already registered.
     #[error("--discovery: the cluster of {url} is full")]
     DiscoveryFull {
         /// The URL.
         url: String,
     },
-    /// Another member is registered under this one's URLs.
+    /// Another member is registered with this member's peer URLs.
     #[error("--discovery: another member with these peer URLs is registered in {url}")]
     DiscoveryDuplicate {
         /// The URL.
         url: String,
     },
-    /// The other members did not come.
-    #[error("--discovery: not all members came to {url} in time; a further start goes on waiting")]
+    /// The other members did not register in time.
+    #[error("--discovery: not all members registered at {url} in time; restart to keep waiting")]
     DiscoveryTimeout {
         /// The URL.
         url: String,
     },
-    /// The system's authorities, by which a service over https is known, cannot be used.
+    /// The system CAs needed for an HTTPS discovery service cannot be loaded.
     #[error("--discovery")]
     DiscoveryTls(#[source] TlsError),
-    /// The records of the domain cannot be had.
+    /// The SRV lookup failed.
     #[error("--discovery-srv {domain}: {reason}")]
     Srv {
         /// The domain.
         domain: String,
-        /// What is missing, or what the resolver said.
+        /// The missing record or the resolver error.
         reason: String,
     },
-    /// None of the records names this member.
+    /// No SRV record matches this member.
     #[error("--discovery-srv {domain}: no record names this member ({urls}, --initial-advertise-peer-urls)")]
     SrvSelfNotListed {
         /// The domain.
         domain: String,
-        /// What this member tells others.
+        /// This member's advertised peer URLs.
         urls: String,
     },
-    /// Two ways to say who the members are.
-    #[error("--discovery-srv: not together with --initial-cluster or --discovery")]
+    /// `--discovery-srv` was combined with another bootstrap method.
+    #[error("--discovery-srv: cannot be used with --initial-cluster or --discovery")]
     SrvConflict,
-    /// Others could not be told where this member is.
+    /// There is no peer URL to advertise for discovery.
     #[error(
         "--initial-advertise-peer-urls: needed with --discovery, unless --listen-peer is a single address"
     )]
@@ -259,7 +260,7 @@ pub enum BootstrapError {
 }
 
 impl NodeError {
-    /// The same with the flags that etcd has for addresses.
+    /// Rewrites the error to use etcd's names for the listen flags.
     #[must_use]
     pub fn with_etcd_flag_names(mut self) -> NodeError {
         if let NodeError::Listen { flag, .. } = &mut self {
@@ -270,15 +271,16 @@ impl NodeError {
 }
 
 fn holder_suffix(holder: Option<&str>) -> String {
-    holder.map_or_else(String::new, |holder| format!(": {holder} has it"))
+    holder.map_or_else(String::new, |holder| format!(": in use by {holder}"))
 }
 
-/// What is said of a data directory before the reason. What is damaged stays so: others, or a backup, have what it held.
+/// The message shown before a data directory error. Corruption is permanent, so the data must come from other
+/// members or a backup.
 fn open_error_context(error: &DiskError) -> &'static str {
     if matches!(error, DiskError::InUse { .. }) {
         "--data-dir"
     } else if matches!(error, DiskError::Corrupt { .. }) {
-        "the data directory cannot be used: remove this member and add it anew, or restore a backup"
+        "the data directory cannot be used: remove this member and add it again, or restore a backup"
     } else {
         "cannot open the data directory"
     }

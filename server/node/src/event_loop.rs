@@ -1,20 +1,22 @@
-//! The thread that owns the replica: takes requests in batches, lets the replica decide, carries out its effects.
+//! The thread that owns the replica: it batches requests, feeds them to the replica, and executes the
+//! resulting effects.
 //!
 //! ```text
-//!   connections ──► channel ──► batch ──► replica ──► effects: write the log, flush, then answer
+//!   connections ──► channel ──► batch ──► replica ──► effects: write the log, fsync, then reply
 //!                                 ▲                                    │
-//!                                 └── what came during the flush ◄─────┘
+//!                                 └── requests queued during fsync ◄───┘
 //! ```
 //!
-//! The thread writes to the log itself. While it waits for the disk the next batch gathers in the channel, so one flush covers all
-//! that came meanwhile, and a write costs two wake-ups: this thread and the waiting connection. A separate thread for the disk would
-//! need four.
+//! This thread writes the WAL itself. While it waits for the disk, the next batch accumulates in the channel
+//! and shares one fsync. A write costs two wakeups (this thread and the connection); a separate disk thread
+//! would need four.
 //!
-//! What came during a write is taken before the replica is told of its end, so that one flush makes both the answers to the last batch
-//! and the write of the next; the answers go out before that write begins. Plain reads do not come here: they use the last published
-//! view.
+//! Requests that arrived during a write are queued before the replica learns that the write finished. One
+//! replica flush then yields both the last batch's replies and the next batch's write, and the replies go
+//! first. Non-quorum reads bypass the loop and use the last published view.
 //!
-//! When many clients write to the only voter, it answers first and lets the next batch grow for a moment ([`group_commit`]).
+//! When many clients write to a sole voter, it replies first and then briefly waits for the next batch to
+//! grow ([`group_commit`]).
 
 mod group_commit;
 mod members;
@@ -45,49 +47,50 @@ use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Requests taken into one batch; the rest waits for the next.
+/// Maximum requests per batch; the rest wait for the next batch.
 const MAX_BATCH_REQUESTS: usize = 256;
-/// Bytes of values taken into one batch, unless the last of them is larger.
+/// Soft limit on value bytes per batch; the last request may exceed it.
 const MAX_BATCH_BYTES: usize = 1 << 20;
-/// Turns in which a single member must have become the leader of itself and made its first entries.
+/// Loop iterations allowed for a single member to elect itself and write its initial entries.
 const MAX_BOOTSTRAP_ITERATIONS: usize = 64;
 
-/// Election time-outs without a leader after which a member is taken to be cut off: an election ends within two.
+/// A member is considered partitioned after this many election timeouts without a leader. An election
+/// finishes within two.
 const LEADERLESS_ELECTIONS: u64 = 2;
 
-/// What the thread needs to begin.
+/// Parameters for starting the event loop thread.
 pub(crate) struct EventLoopConfig {
     pub(crate) data_dir: PathBuf,
     pub(crate) limits: Limits,
     pub(crate) clients: ClientLimits,
     pub(crate) clock: Clock,
-    /// What a first start makes.
+    /// Used to create the member on first start.
     pub(crate) new_member: NewMember,
-    /// What this member tells the others about itself.
+    /// The attributes this member publishes.
     pub(crate) local_member: Member,
-    /// For other members whose URLs are https.
+    /// TLS settings for peers with HTTPS URLs.
     pub(crate) tls: Option<Arc<Tls>>,
-    /// Where connections to other members run.
+    /// The runtime for peer connections.
     pub(crate) runtime: tokio::runtime::Handle,
-    /// Votes are given so that their number is odd, while this says so.
+    /// While set, learners are promoted only so as to keep the voter count odd.
     pub(crate) odd_voters: Option<Arc<AtomicBool>>,
 }
 
 /// A running event loop.
 pub(crate) struct RunningEventLoop {
     pub(crate) handle: Handle,
-    /// Resolves when the thread has let go of the data directory.
+    /// Resolves when the thread has released the data directory.
     pub(crate) stopped: oneshot::Receiver<()>,
 }
 
-/// Starts the thread and waits until the member serves. The data directory is opened by the thread: that may take its time.
+/// Starts the thread and waits until the member is serving. The thread opens the data directory, which may be slow.
 pub(crate) async fn start(setup: EventLoopConfig) -> Result<RunningEventLoop, NodeError> {
     let (ready, started) = oneshot::channel();
     let (stopped_tx, stopped) = oneshot::channel();
     let run = move || {
         match EventLoop::open(setup) {
             Ok((mut event_loop, handle)) => {
-                // Without a caller that waits nobody could end it.
+                // Do not run if the caller is gone, since nothing could stop the loop.
                 if ready.send(Ok(handle)).is_ok() {
                     event_loop.run();
                 }
@@ -95,7 +98,7 @@ pub(crate) async fn start(setup: EventLoopConfig) -> Result<RunningEventLoop, No
             }
             Err(error) => drop(ready.send(Err(error))),
         }
-        // Nobody may be waiting any more.
+        // The receiver may have been dropped.
         let _ = stopped_tx.send(());
     };
     std::thread::Builder::new()
@@ -113,35 +116,35 @@ struct EventLoop {
     clock: Clock,
     next_tick: Millis,
     tick_ms: Millis,
-    /// The last write to the log that the replica has not been told of.
+    /// The last completed WAL write that has not been reported to the replica yet.
     written: Option<u64>,
     group_commit: GroupCommit,
     next_id: u64,
     pending_writes: PendingWrites,
     forwarded_writes: ForwardedWrites,
-    /// The leadership is to be handed on, to a certain member or to any, when what came before is proposed.
+    /// A leadership transfer, to a given member or to any, to start once the queued writes are proposed.
     pending_transfer: Option<Option<u64>>,
-    /// Writes can be given to the replica with a chance to be carried out.
+    /// Whether there is a reachable leader that accepts proposals.
     has_leader: bool,
-    /// The term in which this member, leading, saw to the first entries of the cluster.
+    /// The last term in which this member, as leader, ensured that the cluster's initial entries exist.
     initialized_term: u64,
-    /// The member that was last asked to be given a vote.
+    /// The learner whose promotion was last proposed.
     last_promoted: u64,
-    /// Votes are given so that their number is odd, while this says so.
+    /// While set, learners are promoted only so as to keep the voter count odd.
     odd_voters: Option<Arc<AtomicBool>>,
-    /// Whether the log can grow.
+    /// Whether the WAL has disk space to grow.
     free_space: FreeSpace,
-    /// When this member last asked another one to lead because its own log cannot grow.
+    /// When this member last tried to transfer leadership because its disk was full.
     last_transfer_at: Millis,
-    /// Whom it asked then.
+    /// The target of the last disk-full leadership transfer.
     last_transfer_target: u64,
-    /// It leads on without room, since nobody has any.
+    /// This member remains leader despite a full disk, because no other member has space.
     leads_with_full_disk: bool,
-    /// What the replica was last told of [`Input::Renewals`].
+    /// The last value sent to the replica in [`Input::Renewals`].
     expiry_enabled: bool,
 }
 
-/// What a batch holds so far.
+/// The current size of a batch.
 #[derive(Default)]
 struct Batch {
     requests: usize,
@@ -224,13 +227,13 @@ impl EventLoop {
         Ok((event_loop, handle))
     }
 
-    /// Becomes the leader, and in an empty keyspace makes the entries before the first client's.
+    /// Elects the single member and, if the keyspace is empty, writes the initial entries that precede client writes.
     fn bootstrap(&mut self) -> Result<(), NodeError> {
         for _ in 0..MAX_BOOTSTRAP_ITERATIONS {
             self.step();
             let status = self.replica.status();
             if !status.sole_voter {
-                // Others were added, as the log tells.
+                // Replaying the log added other members.
                 return Ok(());
             }
             let index = self.replica.store().index();
@@ -245,7 +248,7 @@ impl EventLoop {
         Err(NodeError::NoLeader)
     }
 
-    /// Raises the store's index by entries that change no key.
+    /// Advances the store index with no-op entries.
     fn bump(&mut self, from: u64, to: u64) {
         for _ in from..to {
             let id = self.new_id();
@@ -260,7 +263,7 @@ impl EventLoop {
         loop {
             let mut batch = Batch::default();
             if self.written.is_some() && self.expects_more() {
-                // The answers to the last batch do not wait for the next.
+                // Send the last batch's replies before waiting for the next batch.
                 self.step();
             }
             if self.written.is_none() {
@@ -274,14 +277,15 @@ impl EventLoop {
             if self.stage() >= stage::CLOSING_WATCHES {
                 self.effects.hub.shutdown();
                 self.effects.shared.v3.set_condition(ServingState::Stopped);
-                // Their clients are told that the member ends.
+                // Dropping the pending writes tells their clients that the member is shutting down.
                 drop(self.pending_writes.take());
             }
             self.step();
         }
     }
 
-    /// Lets go of the disk. The requests' channel goes first: a snapshot's thread may be waiting to report.
+    /// Releases the disk. The request channel is dropped first, because the snapshot thread may be blocked
+    /// sending on it.
     fn finish(self) {
         let EventLoop {
             replica,
@@ -291,14 +295,14 @@ impl EventLoop {
         } = self;
         drop(requests);
         effects.finish();
-        tracing::debug!(status = ?replica.status(), "event loop ended");
+        tracing::debug!(status = ?replica.status(), "event loop stopped");
     }
 
     fn stage(&self) -> u8 {
         self.effects.shared.stage.load(Ordering::Relaxed)
     }
 
-    /// Whether nothing is queued any more; what is found is taken.
+    /// Moves queued requests into the batch and returns whether there were none.
     fn is_drained(&mut self, batch: &mut Batch) -> bool {
         self.collect_queued(batch);
         batch.requests == 0
@@ -321,7 +325,7 @@ impl EventLoop {
         }
     }
 
-    /// Takes what is there already; first what other members sent, which nobody else's requests may hold up.
+    /// Collects queued input without waiting. Peer messages come first, so that client requests cannot delay them.
     fn collect_queued(&mut self, batch: &mut Batch) {
         self.drain_peer_inbox();
         while batch.requests < MAX_BATCH_REQUESTS && batch.bytes < MAX_BATCH_BYTES {
@@ -332,8 +336,8 @@ impl EventLoop {
         }
     }
 
-    /// Whether the next batch is going to wait for more requests than have come. Among several members none does: the round trip
-    /// to the others gathers them.
+    /// Whether group commit will wait for more requests. Never in a multi-member cluster, where the
+    /// replication round trip already batches them.
     fn expects_more(&mut self) -> bool {
         if !self.replica.status().sole_voter {
             self.group_commit = GroupCommit::default();
@@ -344,7 +348,7 @@ impl EventLoop {
         waiting < self.group_commit.target_batch_size(self.clock.now())
     }
 
-    /// Lets more requests join a batch, if many clients write.
+    /// Waits briefly for more requests to join the batch when many clients are writing.
     fn fill(&mut self, batch: &mut Batch) {
         if batch.requests == 0 {
             return;
@@ -364,7 +368,7 @@ impl EventLoop {
         for arrival in self.effects.peers.cluster().inbox.take() {
             self.handle_peer_input(arrival.input);
         }
-        // Writes that are taken next wait if the leader was lost just now; the replica would refuse them.
+        // If the leader was just lost, hold new writes back; the replica would reject them.
         self.has_leader &= self.replica.status().leader != 0;
     }
 
@@ -376,7 +380,7 @@ impl EventLoop {
                 {
                     self.forwarded_writes.add(message, now);
                 } else {
-                    // What is left of the log is for what this member has promised to carry out.
+                    // The remaining WAL space is reserved for writes that were already accepted.
                     tracing::debug!(
                         from = message.from,
                         "a forwarded write was dropped: the disk is full"
@@ -420,7 +424,7 @@ impl EventLoop {
             Request::Watch { request, reply_tx } => self.effects.hub.open(request, reply_tx),
             Request::Snapshot { reply_tx } => {
                 let status = self.replica.status();
-                // Whoever asked may have gone.
+                // The requester may be gone.
                 let _ = reply_tx.send(StateSnapshot {
                     store: self.replica.store().clone(),
                     applied: status.applied,
@@ -435,7 +439,7 @@ impl EventLoop {
             Request::SnapshotDone { index, saved: true } => Some(Input::SnapshotSaved { index }),
             Request::SnapshotDone { index, saved: false } => Some(Input::SnapshotFailed { index }),
             Request::Wake => {
-                // Whoever woke the loop put something in before, maybe after the last look: nobody wakes it for that again.
+                // The sender may have added to the inbox after it was last drained, and will not send another wakeup.
                 self.drain_peer_inbox();
                 None
             }
@@ -445,7 +449,7 @@ impl EventLoop {
         }
     }
 
-    /// What open streams of v3 have to know.
+    /// The member state reported to open v3 streams.
     fn condition(&self, now: Millis) -> ServingState {
         let cluster = self.effects.peers.cluster();
         let timed_out = now.saturating_sub(cluster.leader_changed_at())
@@ -464,11 +468,11 @@ impl EventLoop {
         RequestId(self.next_id)
     }
 
-    /// Lets the replica decide on what is queued, and does what it says.
+    /// Runs one iteration: the replica processes the queued input, and its effects are executed.
     fn step(&mut self) {
         let now = self.clock.now();
         if now >= self.next_tick {
-            // Ticks that were missed during a long write stay missed: they would only hurry elections.
+            // Ticks missed during a slow write are skipped, since catching up would only trigger early elections.
             self.next_tick = now + self.tick_ms;
             self.replica.queue(Input::Tick, now);
             self.check_disk_space(now);

@@ -1,30 +1,30 @@
-//! Writes that other members forwarded to this one, which does not lead any more, or is about to hand the leadership on, and
-//! writes that could not leave for a leader that is gone: sent on to the next leader, or held back until there is one.
+//! Buffers forwarded proposals until they can go to the next leader: those received during or after a
+//! leadership change, and those that could not be sent to a lost leader.
 //!
-//! Raft would drop them, and their clients would wait in vain. A forward that no leader's replica saw was taken by nobody, and
-//! connections do not double what they carry, so that none is carried out twice.
+//! Raft would drop them, and their clients would time out. No leader has seen these proposals and the
+//! transport never duplicates messages, so none is applied twice.
 
 use crate::peers::Peers;
 use berth_replica::{Input, Message, Millis, Role, Status};
 use std::collections::VecDeque;
 
-/// Forwards held back; further ones are dropped, and their clients wait until their time is up.
+/// Maximum buffered proposals. Further ones are dropped, and their clients time out.
 const MAX_BUFFERED: usize = 1_024;
-/// Bytes of their entries; further ones are dropped likewise, unless one is alone.
+/// Maximum bytes of buffered proposals. A single proposal may exceed it.
 const MAX_BUFFERED_BYTES: usize = 64 << 20;
-/// Without success in this time the leadership stays where it is.
+/// A leadership transfer is abandoned after this long.
 const TRANSFER_TIMEOUT_MS: Millis = 2_000;
 
 pub(crate) struct ForwardedWrites {
     buffered: VecDeque<(Millis, Message)>,
-    /// How long they are held: nobody waits for them any more then.
+    /// How long proposals are buffered; by then their clients have timed out.
     timeout: Millis,
-    /// Until then, the leadership is being handed on.
+    /// Deadline of the leadership transfer in progress, if any.
     transfer_deadline: Option<Millis>,
 }
 
 impl ForwardedWrites {
-    /// `time` is how long a write waits for its answer.
+    /// `timeout` is the request timeout for writes.
     pub(crate) fn new(timeout: Millis) -> ForwardedWrites {
         ForwardedWrites {
             buffered: VecDeque::new(),
@@ -33,7 +33,7 @@ impl ForwardedWrites {
         }
     }
 
-    /// Takes a forward.
+    /// Buffers a forwarded proposal.
     pub(crate) fn add(&mut self, forward: Message, now: Millis) {
         let bytes: usize = self.buffered.iter().map(|(_, buffered)| size(buffered)).sum();
         let fits = self.buffered.is_empty() || bytes + size(&forward) <= MAX_BUFFERED_BYTES;
@@ -44,17 +44,17 @@ impl ForwardedWrites {
         }
     }
 
-    /// The leadership is being handed on from now on.
+    /// Records the start of a leadership transfer.
     pub(crate) fn start_transfer(&mut self, now: Millis) {
         self.transfer_deadline = Some(now + TRANSFER_TIMEOUT_MS);
     }
 
-    /// Whether this member, still leading, takes no writes.
+    /// Whether this member is still leader but accepts no writes because of a leadership transfer.
     pub(crate) fn is_transferring(&self, status: &Status, now: Millis) -> bool {
         status.role == Role::Leader && self.transfer_deadline.is_some_and(|deadline| now < deadline)
     }
 
-    /// Sends on what can be; gives what is for this member's replica.
+    /// Forwards buffered proposals to the leader if possible, and returns those for the local replica.
     pub(crate) fn route(&mut self, status: &Status, peers: &Peers, now: Millis) -> Vec<Input> {
         if status.role != Role::Leader || self.transfer_deadline.is_some_and(|deadline| now >= deadline) {
             self.transfer_deadline = None;
@@ -85,7 +85,7 @@ impl ForwardedWrites {
     }
 }
 
-/// The part of a message that can be large.
+/// The total size of a message's entry payloads.
 fn size(message: &Message) -> usize {
     message.entries.iter().map(|entry| entry.data.len()).sum()
 }
@@ -117,6 +117,10 @@ mod tests {
         assert_eq!(forwarded_writes.buffered.len(), 8);
         let mut forwarded_writes = ForwardedWrites::new(1);
         forwarded_writes.add(forward(2 * MAX_BUFFERED_BYTES), 0);
-        assert_eq!(forwarded_writes.buffered.len(), 1, "the only one always fits");
+        assert_eq!(
+            forwarded_writes.buffered.len(),
+            1,
+            "a single proposal always fits"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! What the HTTP side holds of the event loop: a bounded way in, and the state as last published.
+//! The HTTP layer's handle to the event loop: a bounded request queue and the last published state.
 
 mod changes;
 mod writes;
@@ -16,24 +16,24 @@ use std::sync::mpsc::{SyncSender, TrySendError};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Requests that wait for the event loop; further ones wait outside. As many as the replica takes.
+/// Capacity of the request queue, matching the replica's limit. Further senders wait.
 pub(crate) const MAX_REQUESTS: usize = 4_096;
 
-/// How often a request tries again that waits for the queue, or for a snapshot.
+/// Retry interval while a request waits for queue capacity or for a snapshot to finish.
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Why a request was turned away before the event loop saw it: certainly without effect.
+/// Why a request was rejected before it reached the event loop. The request had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AdmissionError {
-    /// What this member has is old: it was restored from a backup, and another cluster misses it.
+    /// This member's data is stale: it was restored from a backup, and another cluster still claims it.
     StaleData,
-    /// The disk has no room for more entries.
+    /// The disk has no space for more entries.
     DiskFull,
     /// The keys have used up their share of the memory.
     MemoryFull,
-    /// Too many requests, or too many bytes of them, wait already.
+    /// Too many requests or request bytes are already queued.
     Overloaded,
-    /// The event loop has ended.
+    /// The event loop has stopped.
     Stopped,
 }
 
@@ -47,7 +47,7 @@ pub(crate) struct Handle {
     pub(crate) clock: Clock,
     free_space: FreeSpace,
     pub(crate) metrics: Arc<DiskMetrics>,
-    /// Held while v2's history is being shortened.
+    /// Held while the v2 event history is being trimmed.
     trimming: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -72,17 +72,17 @@ impl Handle {
         }
     }
 
-    /// The state as of the last batch. A write that was answered is in it.
+    /// The state as of the last batch. Includes every acknowledged write.
     pub(crate) fn published(&self) -> Arc<Published> {
         self.shared.published.load_full()
     }
 
-    /// Whether the log can grow.
+    /// Whether the WAL has disk space to grow.
     pub(crate) fn has_disk_space(&self) -> bool {
         self.free_space.is_available()
     }
 
-    /// Whether clients are served from what this member has.
+    /// Fails if this member must not serve its data to clients.
     pub(crate) fn admit(&self) -> Result<(), AdmissionError> {
         if self.cluster.serves_clients() {
             Ok(())
@@ -91,8 +91,9 @@ impl Handle {
         }
     }
 
-    /// Whether a write can be taken. A member without room for more still passes them on to a leader that has some. Where the
-    /// leader has none either, those are taken that keep alive what is there, for as long as they fit.
+    /// Whether disk space permits this write. A follower with a full disk still forwards writes to a leader
+    /// that has space. If the leader is full too, only renewals and deletes are accepted, as long as they
+    /// fit.
     fn accepts_write(&self, kind: &Kind) -> bool {
         if self.free_space.is_available() {
             return true;
@@ -114,22 +115,23 @@ impl Handle {
         }
     }
 
-    /// A member that may end at this command, since its version may not know it. It is not to be proposed then.
+    /// A member whose version may not support this command and could crash on it. If there is one, the
+    /// command must not be proposed.
     pub(crate) fn incompatible_member(&self, kind: &Kind) -> Option<String> {
         let confirmed_level = self.shared.published.load().level;
         self.cluster.member_lacking_level(kind.level(), confirmed_level)
     }
 
-    /// Waits until the published state contains every write answered before this call, by any member.
+    /// Waits until the published state contains every write acknowledged by any member before this call.
     pub(crate) async fn quorum_read(&self) -> Result<Result<(), ReplyError>, AdmissionError> {
-        // States are published before their writes are answered: with nobody else to ask, what is published will do.
+        // State is published before writes are acknowledged, so a single member's published state is always current.
         if self.shared.published.load().status.can_read_locally() {
             return Ok(Ok(()));
         }
         Ok(self.confirm(None).await?.map(drop))
     }
 
-    /// The same, and the leader renews a lease of v3 or tells how many milliseconds it has left.
+    /// A quorum read in which the leader also renews a v3 lease or reports its remaining milliseconds.
     pub(crate) async fn lease_read(
         &self,
         query: LeaseQuery,
@@ -150,17 +152,17 @@ impl Handle {
         opening.await.map_err(|_| AdmissionError::Stopped)
     }
 
-    /// The whole state as it is now.
+    /// A snapshot of the current state.
     pub(crate) async fn snapshot(&self) -> Result<StateSnapshot, AdmissionError> {
         let (reply_tx, snapshot) = oneshot::channel();
         self.send(Request::Snapshot { reply_tx })?;
         snapshot.await.map_err(|_| AdmissionError::Stopped)
     }
 
-    /// Tells the event loop how far the node's end has come.
+    /// Advances the event loop's shutdown stage.
     pub(crate) fn advance_shutdown(&self, stage: u8) {
         self.shared.stage.fetch_max(stage, Ordering::Relaxed);
-        // A loop with a full queue is awake anyway, and one that has ended needs no waking.
+        // If the queue is full the loop is already awake, and a stopped loop needs no wakeup.
         drop(self.requests.try_send(Request::Wake));
     }
 

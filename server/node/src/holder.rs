@@ -1,11 +1,11 @@
-//! Which process has what this one wanted, for the message that refuses a start. The kernel tells of processes of other users
-//! to root only, and of none in another container.
+//! Finds the process that holds a port or file, for startup error messages. Other users' processes are
+//! visible only to root, and those in other containers not at all.
 
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-/// The state of a socket that listens, in the kernel's table.
+/// The `LISTEN` state code in `/proc/net/tcp`.
 const TCP_LISTEN: &str = "0A";
 
 /// The process that listens at an address, as `process 123 (berth)`.
@@ -24,7 +24,7 @@ pub(crate) fn of_file(path: &Path) -> Option<String> {
     process(Some(std::process::id()), |open| open == path)
 }
 
-/// The number of a socket that listens where `address` cannot be had because of it.
+/// The socket inode of a `/proc/net/tcp` line, if it is a listener that conflicts with `address`.
 fn conflicting_socket(line: &str, address: SocketAddr) -> Option<&str> {
     let fields: Vec<&str> = line.split_whitespace().collect();
     let (ip, port) = fields.get(1)?.split_once(':')?;
@@ -35,7 +35,7 @@ fn conflicting_socket(line: &str, address: SocketAddr) -> Option<&str> {
     fields.get(9).copied().filter(|_| conflicts)
 }
 
-/// An address as the table has it: words of 32 bits in the order of this machine.
+/// Formats an IP address as in `/proc/net/tcp`: 32-bit hex groups in native byte order.
 fn proc_net_hex(address: IpAddr) -> String {
     let bytes = match address {
         IpAddr::V4(address) => address.octets().to_vec(),
@@ -47,7 +47,7 @@ fn proc_net_hex(address: IpAddr) -> String {
         .collect()
 }
 
-/// The first process with an open file that is meant, but for one.
+/// The first process, other than `exclude_pid`, with a matching open file.
 fn process(exclude_pid: Option<u32>, is_match: impl Fn(&Path) -> bool) -> Option<String> {
     let processes = fs::read_dir("/proc").ok()?.flatten().map(|entry| entry.path());
     let has_match = |process: &PathBuf| {
@@ -87,6 +87,6 @@ mod tests {
             assert_eq!(of_address(address), None);
         }
         let file = tempfile::NamedTempFile::new().expect("a file");
-        assert_eq!(of_file(file.path()), None, "another process is looked for");
+        assert_eq!(of_file(file.path()), None, "the current process is excluded");
     }
 }

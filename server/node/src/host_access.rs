@@ -1,4 +1,4 @@
-//! Which hosts of a cluster a member still serves.
+//! Revokes access for removed hosts and for revoked host keys.
 
 use crate::config::HostsKeys;
 use crate::requests::Shared;
@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How often an open connection of another member is checked.
+/// How often an open peer connection checks whether its host was removed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The directory with the cluster's records.
 pub(crate) fn cluster_directory() -> Key {
-    Key::parse(DIRECTORY).expect("a constant that is a key")
+    Key::parse(DIRECTORY).expect("the constant is a valid key")
 }
 
 #[derive(Clone, Debug)]
@@ -23,7 +23,8 @@ pub(crate) struct HostAccess {
 }
 
 impl HostAccess {
-    /// A missing document would not tell: a member that is behind does not know the hosts that it has to catch up from.
+    /// Checks for a tombstone. A missing host record is not enough, because a lagging member may not know the
+    /// hosts it must catch up from.
     pub(crate) fn is_removed(&self, host: &str) -> bool {
         Key::parse(format!("{DIRECTORY}/removed/{host}"))
             .is_ok_and(|key| self.shared.published.load().view.contains(&key))
@@ -46,7 +47,7 @@ impl HostAccess {
         }
     }
 
-    /// Ends the watches that were opened with a revoked key.
+    /// Closes host connections after each revocation, ending watches opened with a revoked key.
     pub(crate) async fn close_revoked_clients(self) {
         loop {
             self.revoked().await;

@@ -1,4 +1,4 @@
-//! What every answer over HTTP needs, whatever the API: sockets and their pace, paths, forms, dates, and who may ask.
+//! HTTP plumbing shared by all APIs: sockets, timeouts, paths, forms, dates, CORS and the host whitelist.
 
 pub(crate) mod cors;
 pub(crate) mod date;
@@ -11,8 +11,8 @@ pub(crate) mod timeouts;
 
 pub(crate) use replayed::Replayed;
 
-/// What a connection begins with that speaks HTTP/2.
+/// The start of the HTTP/2 connection preface.
 pub(crate) const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\n";
 
-/// The longest request target, in bytes; a longer one is 414. The longest key fits.
+/// Maximum request target length in bytes; longer targets get a 414. Large enough for the longest key.
 pub(crate) const MAX_TARGET_BYTES: usize = 8 << 10;

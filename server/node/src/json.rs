@@ -1,11 +1,11 @@
-//! Text and numbers in JSON as Go writes them, straight into the answer's buffer.
+//! Go-compatible JSON encoding of strings and numbers, written directly into the response buffer.
 
 const HEX: &[u8; 16] = b"0123456789abcdef";
 
-/// What one byte can become.
+/// Maximum escaped length of one byte.
 pub(crate) const MAX_ESCAPE_BYTES: usize = 6;
 
-/// A string with its quotes. Bytes that are no UTF-8 show as U+FFFD, one for each.
+/// Writes a quoted string. Each invalid UTF-8 byte becomes U+FFFD.
 pub(crate) fn text(out: &mut Vec<u8>, bytes: &[u8]) {
     out.push(b'"');
     match str::from_utf8(bytes) {
@@ -44,11 +44,11 @@ fn write_lossy(out: &mut Vec<u8>, bytes: &[u8]) {
     }
 }
 
-/// So many bytes are looked at in one step of the processor.
+/// Bytes scanned per SIMD block.
 const BLOCK: usize = 16;
 
-/// Whether no byte may need an escape. Without a branch, so that the compiler uses vectors; and without iterators, with which an
-/// unoptimized build spends most of a large response here.
+/// Whether no byte in the block needs escaping. Branch-free so that it vectorizes, and without iterators,
+/// which would dominate large responses in debug builds.
 fn is_plain(block: &[u8; BLOCK]) -> bool {
     let (mut any, mut at) = (false, 0);
     while at < BLOCK {
@@ -65,7 +65,7 @@ fn is_plain(block: &[u8; BLOCK]) -> bool {
     !any
 }
 
-/// Copies runs of plain bytes at a time.
+/// Escapes valid UTF-8, copying unescaped runs in bulk.
 fn write_escaped(out: &mut Vec<u8>, bytes: &[u8]) {
     let mut start = 0;
     let mut at = 0;
@@ -106,7 +106,7 @@ fn write_escaped(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(&bytes[start..]);
 }
 
-/// A number.
+/// Writes an unsigned integer.
 pub(crate) fn number(out: &mut Vec<u8>, mut number: u64) {
     let mut digits = [0; 20];
     let mut at = digits.len();
@@ -121,7 +121,7 @@ pub(crate) fn number(out: &mut Vec<u8>, mut number: u64) {
     out.extend_from_slice(&digits[at..]);
 }
 
-/// A number that may be negative.
+/// Writes a signed integer.
 pub(crate) fn signed(out: &mut Vec<u8>, value: i64) {
     if value < 0 {
         out.push(b'-');

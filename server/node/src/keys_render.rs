@@ -1,4 +1,4 @@
-//! From events, nodes and errors to the documents of the keys API, field by field in etcd's order.
+//! Renders events, nodes and errors as v2 keys API JSON, with fields in etcd's order.
 
 use crate::clock::ClockOffsets;
 use crate::json;
@@ -7,13 +7,13 @@ use std::sync::Arc;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-/// Room for everything but the values of a small answer.
+/// Estimated size of a small response, excluding values.
 const BASE_CAPACITY: usize = 256;
 
-/// Up to this size a document's length is estimated without reading its values.
+/// Up to this size, a worst-case length estimate is used instead of scanning the values.
 const MAX_ROUGH_ESTIMATE_BYTES: usize = 128 << 10;
 
-/// About the length of [`get_response`].
+/// Estimated length of [`get_response`].
 pub(crate) fn get_response_len(node: &NodeView) -> usize {
     fn sum(node: &NodeView, len: fn(&[u8]) -> usize) -> usize {
         let own = node_len(&node.key, node.value.as_deref(), len);
@@ -22,7 +22,7 @@ pub(crate) fn get_response_len(node: &NodeView) -> usize {
     estimate(|len| sum(node, len))
 }
 
-/// The same for [`event`] and [`transaction`].
+/// Estimated length of [`event`] or [`transaction`].
 pub(crate) fn events_len(events: &[Arc<Event>]) -> usize {
     let nodes = || {
         events
@@ -49,7 +49,7 @@ fn estimate(sum: impl Fn(fn(&[u8]) -> usize) -> usize) -> usize {
     }
 }
 
-/// The document of a change, with its newline.
+/// Renders an event, with a trailing newline.
 pub(crate) fn event(event: &Event, times: ClockOffsets) -> Vec<u8> {
     let value = |node: &berth_store::EventNode| node.value.as_ref().map_or(0, |value| value.len());
     let value_bytes = value(&event.node) + event.prev.as_ref().map_or(0, value);
@@ -86,7 +86,7 @@ pub(crate) fn event(event: &Event, times: ClockOffsets) -> Vec<u8> {
     out
 }
 
-/// What tells a watcher that it has all its events up to `index`, with its newline.
+/// Renders a watch progress notification for `index`, with a trailing newline.
 pub(crate) fn progress(index: u64) -> Vec<u8> {
     let mut out = Vec::new();
     write_action(&mut out, "progress");
@@ -96,7 +96,7 @@ pub(crate) fn progress(index: u64) -> Vec<u8> {
     out
 }
 
-/// The document of a transaction: the index of its last write, and an event for each, with its newline.
+/// Renders a transaction response: the index of its last write and one event per write, with a trailing newline.
 pub(crate) fn transaction(index: u64, events: &[Arc<Event>], times: ClockOffsets) -> Vec<u8> {
     let mut out = br#"{"index":"#.to_vec();
     json::number(&mut out, index);
@@ -111,7 +111,7 @@ pub(crate) fn transaction(index: u64, events: &[Arc<Event>], times: ClockOffsets
     out
 }
 
-/// The document of a get, at a moment of cluster time.
+/// Renders a get response, with TTLs relative to `cluster_now`.
 pub(crate) fn get_response(node: &NodeView, times: ClockOffsets, cluster_now: u64) -> Vec<u8> {
     let value = node.value.as_ref().map_or(0, |value| value.len());
     // A listing that grows by doubling would take up to twice its reservation.
@@ -131,7 +131,7 @@ pub(crate) fn get_response(node: &NodeView, times: ClockOffsets, cluster_now: u6
     out
 }
 
-/// The document of a change that was asked to be brief.
+/// Renders the response to a write with `noValueOnSuccess`.
 pub(crate) fn action_only(action: Action) -> Vec<u8> {
     let mut out = Vec::new();
     write_action(&mut out, action.name());
@@ -139,7 +139,7 @@ pub(crate) fn action_only(action: Action) -> Vec<u8> {
     out
 }
 
-/// The document of an error.
+/// Renders an error response.
 pub(crate) fn error(error: &StoreError) -> Vec<u8> {
     let mut out = Vec::with_capacity(BASE_CAPACITY);
     out.extend_from_slice(br#"{"errorCode":"#);
@@ -148,7 +148,8 @@ pub(crate) fn error(error: &StoreError) -> Vec<u8> {
     json::text(&mut out, error.message().as_bytes());
     if !error.cause.is_empty() {
         out.extend_from_slice(br#","cause":"#);
-        // What was no UTF-8 is U+FFFD by now, which etcd shows escaped, as for a byte that is none.
+        // Invalid UTF-8 was already replaced by U+FFFD. Turn it back into an invalid byte so that it is
+        // escaped as in etcd.
         let parts = error.cause.split(char::REPLACEMENT_CHARACTER);
         let cause = parts.map(str::as_bytes).collect::<Vec<_>>().join(&u8::MAX);
         json::text(&mut out, &cause);
@@ -159,7 +160,7 @@ pub(crate) fn error(error: &StoreError) -> Vec<u8> {
     out
 }
 
-/// A moment of the wall clock, in milliseconds since 1970.
+/// Converts Unix milliseconds to a date and time.
 pub(crate) fn datetime_from_ms(wall_ms: i64) -> OffsetDateTime {
     OffsetDateTime::from_unix_timestamp_nanos(i128::from(wall_ms) * 1_000_000)
         .unwrap_or(OffsetDateTime::UNIX_EPOCH)
@@ -171,7 +172,7 @@ fn write_action(out: &mut Vec<u8>, action: &str) {
     out.push(b'"');
 }
 
-/// When a node ends, as it is shown: wall milliseconds and seconds left.
+/// A node's expiration time in Unix milliseconds, and its remaining TTL in seconds.
 #[derive(Clone, Copy, Default)]
 struct Expiry {
     expiration: Option<i64>,
@@ -203,7 +204,7 @@ impl<'a> RenderedNode<'a> {
         }
     }
 
-    /// The recursion is as deep as the deepest key, which has a bound.
+    /// Recursion is limited by the maximum key depth.
     fn write(&self, out: &mut Vec<u8>, lifetime: &impl Fn(&NodeView) -> Expiry) {
         let mut separator = b'{';
         let mut name = |out: &mut Vec<u8>, name: &str| {

@@ -1,7 +1,7 @@
 //! The store's server: it owns one replica, its disk and its HTTP port, and moves bytes between them.
 //!
-//! [`Node::start`] opens the data directory, becomes ready to serve and returns; [`Node::shutdown`] ends it in order. All
-//! decisions about keys and consensus are made in `berth-store` and `berth-replica`.
+//! [`Node::start`] opens the data directory and returns once ready to serve; [`Node::shutdown`] stops the
+//! node gracefully. All key and consensus logic lives in `berth-store` and `berth-replica`.
 
 #![forbid(unsafe_code)]
 

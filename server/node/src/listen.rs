@@ -1,4 +1,4 @@
-//! Listening on the addresses that were asked for.
+//! Binds the configured listen addresses.
 
 use crate::error::NodeError;
 use crate::holder;
@@ -6,11 +6,11 @@ use std::io;
 use std::net::SocketAddr;
 use tokio::net::{TcpListener, TcpSocket};
 
-/// Connections that wait to be accepted; the kernel may allow fewer and drops what is beyond.
+/// The listen backlog. The kernel may cap it, and drops connections beyond it.
 const BACKLOG: u32 = 4_096;
 
-/// Listens on all addresses. `localhost` may mean an IPv6 address that this machine does not have: another one suffices.
-/// The first ones are served without TLS, the others over it. `flag` names them to people.
+/// Binds the `plain` and `secure` (TLS) addresses. A missing IPv6 loopback, which `localhost` may resolve to,
+/// is tolerated if another address binds. `flag` is used in error messages.
 pub(crate) fn listen(
     flag: &str,
     plain: &[SocketAddr],
@@ -20,12 +20,12 @@ pub(crate) fn listen(
     let mut listeners = Vec::with_capacity(addresses.len());
     let mut missing = None;
     for (at, &address) in addresses.iter().enumerate() {
-        // Never one that is served otherwise: that one is refused as being in use.
+        // Skip duplicates only within the same list. An address in both lists fails as already in use.
         let from = if at < plain.len() { 0 } else { plain.len() };
         if addresses[from..at].contains(&address) && address.port() != 0 {
             continue;
         }
-        // The IPv6 wildcard takes IPv4 as well, unless that is listened on by itself.
+        // The IPv6 wildcard also accepts IPv4, unless the IPv4 wildcard is bound separately.
         let v6_only = addresses
             .iter()
             .any(|other| other.is_ipv4() && other.ip().is_unspecified() && other.port() == address.port());
@@ -57,7 +57,7 @@ fn listen_error(flag: &str, address: SocketAddr, source: io::Error) -> NodeError
     }
 }
 
-/// An address that is listened on.
+/// A bound listening socket.
 #[derive(Debug)]
 pub(crate) struct BoundListener {
     listener: TcpListener,
@@ -65,17 +65,17 @@ pub(crate) struct BoundListener {
 }
 
 impl BoundListener {
-    /// The socket, and whether TLS is spoken on it.
+    /// The socket, and whether it serves TLS.
     pub(crate) fn parts(self) -> (TcpListener, bool) {
         (self.listener, self.secure)
     }
 
-    /// The address that was bound; the system knows it of every socket that listens.
+    /// The bound address, which is always available for a listening socket.
     pub(crate) fn address(&self) -> Option<SocketAddr> {
         self.listener.local_addr().ok()
     }
 
-    /// The URL that leads there.
+    /// The listener's URL.
     pub(crate) fn url(&self) -> Option<String> {
         Some(url(self.address()?, self.secure))
     }

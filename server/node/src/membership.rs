@@ -1,42 +1,42 @@
-//! Changes of the membership that clients ask for.
+//! Membership changes requested by clients.
 
 use berth_replica::{Change, ChangeError, Member, Membership};
 use serde::{Deserialize, Serialize};
 
-/// What a client asks for.
+/// A requested membership or leadership change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum MembershipChange {
-    /// A new member, without a vote before it has caught up.
+    /// Adds a member, as a learner until it has caught up.
     Add { id: u64, peer_urls: Vec<String> },
-    /// A member leaves for ever.
+    /// Removes a member permanently.
     Remove { id: u64 },
-    /// A member is reached elsewhere.
+    /// Updates a member's peer URLs.
     Move { id: u64, peer_urls: Vec<String> },
-    /// A member that was held back gets its vote. Only members that know v3 know this.
+    /// Promotes an explicitly added learner to voter. Only members that support v3 understand this variant.
     Promote { id: u64 },
-    /// Another member leads; none: the one that has most of the log.
+    /// Transfers leadership. `None` picks the most up-to-date member.
     Lead { id: Option<u64> },
 }
 
-/// What became of a change.
+/// The outcome of a membership change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum ChangeOutcome {
     Made,
-    /// Certainly not made; the same change may be made later, or by another member.
+    /// Definitely not applied; may be retried later or on another member.
     Again,
-    /// No such member; not made.
+    /// Rejected: no such member.
     Unknown,
-    /// The member has left for ever; not made.
+    /// Rejected: the member was removed.
     Gone,
-    /// Another member has the URL; not made.
+    /// Rejected: another member has the URL.
     UrlTaken,
-    /// Another member has the id; not made.
+    /// Rejected: another member has the ID.
     IdTaken,
-    /// Not made, for the sake of the cluster.
+    /// Rejected by a cluster safety check, with the reason.
     Unsafe(String),
-    /// It may have been made, or may yet be.
+    /// Outcome unknown: the change may have been applied, or may be later.
     Open,
 }
 
@@ -68,10 +68,10 @@ impl From<Result<(), ChangeError>> for ChangeOutcome {
 }
 
 impl MembershipChange {
-    /// The change that a leader proposes, by what it knows of the members; none for a change of the leader.
+    /// Converts the request into the change that the leader proposes; `None` for a leadership transfer.
     pub(crate) fn into_proposal(self, members: &[Member]) -> Result<Option<Change>, ChangeOutcome> {
         let same = |one: &String, other: &String| one.trim_end_matches('/') == other.trim_end_matches('/');
-        // The replicated state does not tell all URLs before each member has said its own.
+        // Check URL conflicts here, because the replicated state lacks a member's URLs until it has published them.
         let ensure_unused = |id: u64, urls: &[String]| {
             let mut others = members.iter().filter(|member| member.id != id);
             let taken = others.any(|member| {
@@ -106,7 +106,7 @@ impl MembershipChange {
         }
     }
 
-    /// Whether a membership shows that it was made.
+    /// Whether `membership` reflects this change.
     pub(crate) fn is_applied(&self, membership: &Membership) -> bool {
         match self {
             MembershipChange::Add { id, .. } => membership.contains(*id) || membership.removed.contains(id),

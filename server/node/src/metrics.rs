@@ -1,9 +1,9 @@
-//! Counters of the node, for `/metrics` and `/v2/stats/store`. Nothing decides by them.
+//! Node counters for `/metrics` and `/v2/stats/store`. They are used only for reporting.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Why a member is not healthy, as the metrics page names it.
+/// Metric label values for failed health checks.
 pub(crate) const UNHEALTHY_REASONS: [&str; 7] = [
     "no_leader",
     "no_quorum",
@@ -16,49 +16,49 @@ pub(crate) const UNHEALTHY_REASONS: [&str; 7] = [
 
 #[derive(Debug, Default)]
 pub(crate) struct Metrics {
-    /// Gets of keys that were answered with a node.
+    /// Successful key reads.
     pub(crate) gets: AtomicU64,
-    /// Gets of keys that were refused.
+    /// Failed key reads.
     pub(crate) failed_gets: AtomicU64,
     /// Writes handed to the event loop.
     pub(crate) writes: AtomicU64,
-    /// Writes turned away before that: disk full, too many, too large.
+    /// Writes rejected before the event loop: disk full, overloaded, or too large.
     pub(crate) refused_writes: AtomicU64,
-    /// Turns of the event loop that wrote to the log.
+    /// Event loop iterations that wrote to the WAL.
     pub(crate) batches: AtomicU64,
-    /// Log entries in them.
+    /// Entries written to the WAL.
     pub(crate) entries: AtomicU64,
-    /// Writes without an answer yet, as of the last turn of the event loop.
+    /// Writes awaiting a reply, as of the last event loop iteration.
     pub(crate) pending: AtomicU64,
-    /// Writes that came to no result: no leader, timed out, too many.
+    /// Failed proposals: no leader, timed out, or overloaded.
     pub(crate) failed_writes: AtomicU64,
-    /// When the write to the log began that is going on, in milliseconds of the clock and one more; 0 if none is.
+    /// Start time of the WAL write in progress, in monotonic milliseconds plus one; 0 if there is none.
     pub(crate) writing_since: AtomicU64,
-    /// Snapshots of the state that were saved.
+    /// Snapshots saved.
     pub(crate) snapshots: AtomicU64,
-    /// Snapshots of the state that could not be saved.
+    /// Snapshots that failed to save.
     pub(crate) failed_snapshots: AtomicU64,
-    /// 1 if the last snapshot could not be saved, for want of room or by an error of the disk.
+    /// 1 if the last snapshot failed because of a full disk or an I/O error.
     pub(crate) snapshot_failing: AtomicU64,
-    /// How long saving snapshots took together, in microseconds.
+    /// Total time spent saving snapshots, in microseconds.
     pub(crate) snapshots_us: AtomicU64,
-    /// Looks at `/health` with a good answer.
+    /// Successful `/health` checks.
     pub(crate) healthy: AtomicU64,
-    /// Looks at `/health` with a bad one, by its reason.
+    /// Failed `/health` checks, by reason.
     pub(crate) unhealthy: [AtomicU64; UNHEALTHY_REASONS.len()],
-    /// Backups begun.
+    /// Backups started.
     pub(crate) backups: AtomicU64,
-    /// Leaders seen.
+    /// Leader changes observed.
     pub(crate) leader_changes: AtomicU64,
-    /// Watches asked for.
+    /// Watch requests received.
     pub(crate) watch_requests: AtomicU64,
     /// Open watches.
     pub(crate) watchers: AtomicU64,
     /// Open client connections.
     pub(crate) connections: AtomicU64,
-    /// Connections cut for being too slow.
+    /// Connections closed for being too slow or to reclaim memory.
     pub(crate) evicted_connections: AtomicU64,
-    /// Connections closed since their address has too many.
+    /// Connections rejected by the per-address limit.
     pub(crate) refused_connections: AtomicU64,
 }
 
@@ -67,13 +67,13 @@ impl Metrics {
         counter.fetch_add(count, Ordering::Relaxed);
     }
 
-    /// A write to the log begins, or has ended.
+    /// Records the start of a WAL write, or its completion with `None`.
     pub(crate) fn set_write_started(&self, since: Option<u64>) {
         self.writing_since
             .store(since.map_or(0, |now| now.saturating_add(1)), Ordering::Relaxed);
     }
 
-    /// How long the write to the log has been going on, in milliseconds; 0 if none is.
+    /// Duration of the WAL write in progress, in milliseconds; 0 if there is none.
     pub(crate) fn write_ms(&self, now: u64) -> u64 {
         match self.writing_since.load(Ordering::Relaxed) {
             0 => 0,
@@ -81,7 +81,7 @@ impl Metrics {
         }
     }
 
-    /// A snapshot was saved, or could not be.
+    /// Records the result of saving a snapshot.
     pub(crate) fn record_snapshot(&self, saved: bool, took: Duration) {
         let counter = if saved {
             &self.snapshots

@@ -1,4 +1,4 @@
-//! Starting and ending a node.
+//! Node startup and shutdown.
 
 use crate::bootstrap;
 use crate::clients::{self, ServerHandle};
@@ -22,19 +22,20 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
-/// Time for answering what is in flight at the end; connections that are not done by then are cut.
+/// How long shutdown waits for in-flight requests before closing their connections.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// The same for a removed member. What waits for the cluster gets no response, and its host's lease may be running out.
+/// Shorter drain timeout for a removed member: requests that need the cluster never complete, and its host's
+/// lease may be expiring.
 const REMOVED_DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Time for the last writes and for the end of a snapshot that is being saved. Whoever waits longer has a disk that hangs.
+/// How long shutdown waits for the final writes and any snapshot in progress. Exceeding it indicates a hung disk.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Time for another member to take over the leadership, and how often it is looked at.
+/// Timeout and poll interval for the leadership transfer on shutdown.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 const TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A running store. Dropping it ends it without waiting.
+/// A running store. Dropping it stops the node without waiting.
 #[derive(Debug)]
 pub struct Node {
     handle: Handle,
@@ -50,13 +51,13 @@ pub struct Node {
 }
 
 impl Node {
-    /// Whether the member of a data directory has heard that its cluster has removed it. It does not start again.
+    /// Whether the data directory's member is marked as removed from its cluster, and so cannot start again.
     #[must_use]
     pub fn was_removed(data_dir: &std::path::Path) -> bool {
         crate::disk::Disk::is_marked_removed(data_dir)
     }
 
-    /// Whether a data directory holds a member. In any other one a new, empty member starts.
+    /// Whether a data directory holds a member. If not, starting creates a new, empty member.
     #[must_use]
     pub fn exists(data_dir: &std::path::Path) -> bool {
         crate::disk::Disk::has_member(data_dir)
@@ -64,11 +65,11 @@ impl Node {
 
     /// Starts a node; when it returns, clients are served. It must run in a Tokio runtime.
     ///
-    /// With `force_new_cluster` the member leaves its cluster first. That is refused while a majority of it answers, or when
-    /// it was done before and the cluster has grown again: a flag that was forgotten throws nobody out.
+    /// With `force_new_cluster`, the member first leaves its cluster. This fails while a quorum is reachable,
+    /// or if it was done before and the cluster has grown since, so a leftover flag cannot evict members.
     ///
     /// # Errors
-    /// When an address is in use, when the data directory is in use or damaged, or when threads cannot be made.
+    /// An address is in use, the data directory is locked or corrupt, or a thread cannot be spawned.
     pub async fn start(mut config: NodeConfig) -> Result<Node, NodeError> {
         let clock = Clock::new();
         let loaded = tls_setup::load(&config)?;
@@ -152,20 +153,21 @@ impl Node {
         &self.client_addrs
     }
 
-    /// The URLs that lead to them.
+    /// The URLs of the client listeners.
     #[must_use]
     pub fn client_urls(&self) -> &[String] {
         &self.client_urls
     }
 
-    /// The first address that was bound for other members.
+    /// The first bound peer address.
     #[must_use]
     pub fn peer_addr(&self) -> Option<SocketAddr> {
         self.peer_addr
     }
 
-    /// Ends in order: no new connections, watches end, what is in flight is answered, the log is written to its end and
-    /// the data directory is free. Takes at most half a minute, as a rule milliseconds.
+    /// Shuts down gracefully: stops accepting connections, closes watches, finishes in-flight requests,
+    /// flushes the WAL and releases the data directory. Usually takes milliseconds, at most about half a
+    /// minute.
     pub async fn shutdown(mut self) {
         self.transfer_leadership().await;
         self.clients.drain();
@@ -176,7 +178,7 @@ impl Node {
             DRAIN_TIMEOUT
         };
         if tokio::time::timeout(limit, self.clients.stopped()).await.is_err() {
-            tracing::warn!("cutting connections that did not end");
+            tracing::warn!("drain timed out; closing the remaining connections");
             self.clients.abort();
             self.clients.stopped().await;
         }
@@ -192,13 +194,13 @@ impl Node {
         if let Some(stopped) = self.stopped.take()
             && tokio::time::timeout(STOP_TIMEOUT, stopped).await.is_err()
         {
-            tracing::error!("the last writes did not end in time");
+            tracing::error!("timed out waiting for the final writes");
         }
     }
 }
 
 impl Node {
-    /// A leader that ends lets another one lead first, so that writes go on without an election's wait.
+    /// Transfers leadership before shutdown, so that writes need not wait for an election timeout.
     async fn transfer_leadership(&self) {
         let leads = || {
             let status = self.handle.published().status;

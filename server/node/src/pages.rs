@@ -1,4 +1,4 @@
-//! Pages for operators and their programs: health, figures, backups, the level of the log, and the page for people.
+//! Operator endpoints: health, metrics, backups, the log level, and the web UI.
 
 pub(crate) mod backup;
 pub(crate) mod debug;

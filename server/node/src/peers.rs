@@ -1,7 +1,8 @@
-//! The other members: what is sent to them, what comes from them, and what is known about them.
+//! Peer transport, and shared state about the other members.
 //!
-//! The event loop hands messages to a [`Peers`], which never waits: what does not fit is dropped and counts as unreachable. What
-//! comes from other members is put into the [`Inbox`], which the event loop looks into before it takes requests.
+//! The event loop sends through [`Peers`], which never blocks: if a queue is full, the message is dropped and
+//! the peer reported unreachable. Incoming messages go to the [`Inbox`], which the event loop drains before
+//! client requests.
 
 mod claim;
 mod cluster_info;
@@ -48,58 +49,58 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// Small messages that wait for one member; one more is dropped. A leader sends a few in each heartbeat.
+/// Per-peer queue capacity for small control messages; overflow is dropped. A leader sends a few per heartbeat.
 const CONTROL_QUEUE: usize = 1_024;
-/// Appends and forwarded writes that wait for one member; one more is dropped, and Raft sends again from where it knows the
-/// member to be.
+/// Per-peer queue capacity for appends and forwarded writes. Overflow is dropped, and Raft resends from the
+/// peer's match index.
 const BULK_QUEUE: usize = 512;
-/// Bytes of entries among them. A member that is so far behind gets no more before it has caught up.
+/// Limit on entry bytes queued per peer. Further entries are dropped until the peer catches up.
 const MAX_BULK_BYTES: usize = 16 << 20;
-/// Snapshots on their way to other members; each takes memory for its state and all of the network it can get.
+/// Maximum concurrent outgoing snapshots. Each pins its state in memory and uses all available bandwidth.
 const MAX_SNAPSHOTS: usize = 2;
-/// What members say about themselves is remembered for so many; a cluster has fewer.
+/// Maximum number of peers whose handshake data is cached; more than any cluster has.
 const MAX_HANDSHAKES: usize = 64;
 
-/// How long is waited.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Timeouts {
-    /// For a change of the membership to be made.
+    /// Timeout for a membership change.
     pub(crate) change: Duration,
-    /// For a member that does not lead to hear of one that does; milliseconds.
+    /// The election timeout in milliseconds.
     pub(crate) election_ms: u64,
 }
 
-/// What a member said when it was last met.
+/// The data from a peer's latest handshake.
 #[derive(Debug)]
 struct PeerHandshake {
     member: Member,
-    /// The highest version of the protocol that both speak.
+    /// The negotiated protocol version.
     version: u16,
 }
 
-/// What event loop, connections and HTTP share about the cluster.
+/// Cluster state shared by the event loop, peer connections and HTTP handlers.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     pub(crate) identity: Identity,
     data_dir_id: u64,
-    /// Those named when the cluster was formed; empty for a member that was alone then. If it joined, those of that moment.
+    /// The initial members; empty if bootstrapped as a single member. After a join, the members at that time.
     initial_members: Vec<Member>,
     token: Option<String>,
     pub(crate) timeouts: Timeouts,
-    /// For members whose URLs are https.
+    /// TLS settings for peers with HTTPS URLs.
     pub(crate) tls: Option<Arc<Tls>>,
-    /// Members say where they are reached, and may say something else later. Else it is what the cluster was formed or changed with.
+    /// Whether peer URLs follow the addresses that members advertise. Otherwise only bootstrap and explicit
+    /// membership changes set them.
     dynamic_addresses: bool,
     /// This member as its flags describe it.
     local_member: Member,
     membership: ArcSwap<Membership>,
-    /// Those that left and are needed no more; no more than have left.
+    /// Removed members that the cluster no longer needs; their connections are rejected.
     released: Mutex<BTreeSet<u64>>,
-    /// Places of changes that are on their way to the leader.
+    /// Limits concurrent membership changes being forwarded to the leader.
     change_permits: Semaphore,
-    /// What the other members say about themselves.
+    /// Each peer's self-reported attributes and protocol version.
     handshakes: Mutex<BTreeMap<u64, PeerHandshake>>,
-    /// The URLs that other members have for one that could not be reached.
+    /// Alternative URLs for unreachable members, obtained from other peers.
     discovered_urls: Mutex<BTreeMap<u64, Vec<String>>>,
     known_peers: KnownPeers,
     pub(crate) inbox: Inbox,
@@ -107,11 +108,11 @@ pub(crate) struct Cluster {
     links: ArcSwap<BTreeMap<u64, Arc<Link>>>,
     snapshots: Semaphore,
     pub(crate) clock: Clock,
-    /// What this member tells the others of its log.
+    /// This member's WAL space status, as reported to peers.
     pub(crate) log_space: AtomicLogSpace,
-    /// There is a leader.
+    /// Whether the cluster has a leader.
     has_leader: AtomicBool,
-    /// When the leader of now became it, on the clock.
+    /// Monotonic time of the last leader change.
     leader_changed_at: AtomicU64,
     claim: Claim,
     appends_sent: AtomicU64,
@@ -160,12 +161,12 @@ impl Cluster {
         }
     }
 
-    /// The same, with what it takes to call members whose URLs are https.
+    /// Sets the TLS settings for connecting to peers with HTTPS URLs.
     pub(crate) fn with_tls(self, tls: Option<Arc<Tls>>) -> Cluster {
         Cluster { tls, ..self }
     }
 
-    /// The same, where members may get other addresses.
+    /// Sets whether members may change their addresses.
     pub(crate) fn with_dynamic_addresses(self, dynamic_addresses: bool) -> Cluster {
         Cluster {
             dynamic_addresses,
@@ -173,7 +174,7 @@ impl Cluster {
         }
     }
 
-    /// The members, by id, as well as they are known here.
+    /// The locally known members, sorted by ID.
     pub(crate) fn members(&self) -> Vec<Member> {
         let membership = self.membership.load();
         let known = membership
@@ -194,8 +195,8 @@ impl Cluster {
         members
     }
 
-    /// The members as clients see them. The leader publishes a member's client URLs some ticks after its start; until then they
-    /// are what the member said here, so that no client drops it from its endpoints.
+    /// The member list for clients. The leader publishes a member's client URLs a few ticks after it starts.
+    /// Until then, use those from its handshake, so that clients do not drop the endpoint.
     pub(crate) fn members_for_clients(&self) -> Vec<Member> {
         let mut members = self.members();
         let handshakes = locked(&self.handshakes);
@@ -208,17 +209,17 @@ impl Cluster {
         members
     }
 
-    /// The membership as applied last.
+    /// The last applied membership.
     pub(crate) fn membership(&self) -> Arc<Membership> {
         self.membership.load_full()
     }
 
-    /// Those that this member knows to have founded the cluster, or to have been there when it joined.
+    /// The initial members, or the members at the time this one joined.
     pub(crate) fn initial_members(&self) -> &[Member] {
         &self.initial_members
     }
 
-    /// The answer to one who is about to join.
+    /// The cluster information returned to a joining member.
     fn info(&self) -> ClusterInfo {
         let members = if self.membership.load().is_empty() {
             Vec::new()
@@ -243,17 +244,17 @@ impl Cluster {
         }
     }
 
-    /// This member has left, or was never needed any more: it is told so at its next call.
+    /// Marks a removed member as no longer needed. Its next connection is rejected as removed.
     pub(crate) fn release_member(&self, id: u64) {
         locked(&self.released).insert(id);
     }
 
-    /// Whether a member left, and all that may need it know so.
+    /// Whether a member was removed and every member that might still need it knows that.
     fn is_released(&self, id: u64) -> bool {
         locked(&self.released).contains(&id)
     }
 
-    /// Where a member is reached.
+    /// All candidate peer URLs of a member.
     fn peer_urls(&self, id: u64) -> Vec<String> {
         let mut urls = self.direct_peer_urls(id);
         let looked_up = locked(&self.discovered_urls)
@@ -265,7 +266,7 @@ impl Cluster {
         urls
     }
 
-    /// The same without what other members have said of it.
+    /// A member's peer URLs, excluding those obtained from other peers.
     fn direct_peer_urls(&self, id: u64) -> Vec<String> {
         let membership = self.membership.load();
         let bare = Member::with_id(id);
@@ -279,7 +280,8 @@ impl Cluster {
             urls.retain(|url| !reported.contains(url));
             urls.splice(..0, reported.iter().cloned());
         }
-        // This member has the other one's address, so they have swapped, perhaps with a third. Neither can call the other to say so.
+        // This member now has the peer's old address, so addresses were swapped, possibly with a third
+        // member. Neither can reach the other to report it, so try all members' addresses.
         if self.dynamic_addresses
             && urls
                 .first()
@@ -291,7 +293,7 @@ impl Cluster {
         urls
     }
 
-    /// What is not in the replicated state yet is known from the forming of the cluster.
+    /// Fills in attributes missing from the replicated state, using the bootstrap configuration.
     fn fill_attributes(&self, member: &Member) -> Member {
         let mut member = member.clone();
         let own = std::slice::from_ref(&self.local_member);
@@ -313,7 +315,7 @@ impl Cluster {
         member
     }
 
-    /// A member of which the replicated state does not tell what it says about itself. Only a leader asks.
+    /// A member whose self-reported attributes are not in the replicated state yet. Called only on the leader.
     pub(crate) fn unpublished(&self) -> Option<Member> {
         let membership = self.membership.load();
         let handshakes = locked(&self.handshakes);
@@ -336,7 +338,7 @@ impl Cluster {
                         wanted.peer_urls.clone_from(&reported.peer_urls);
                     }
                 } else if self.dynamic_addresses && !reported.peer_urls.is_empty() {
-                    // An address that was another member's is free when that one has said where it is now.
+                    // Another member's address can be reused only after that member has reported its new one.
                     let mut others = membership
                         .members
                         .values()
@@ -353,7 +355,8 @@ impl Cluster {
                     };
                     match holder {
                         None => wanted.peer_urls.clone_from(&reported.peer_urls),
-                        // Members that have swapped would wait for each other. Another spelling of the new address frees the old one.
+                        // Members that swapped addresses would deadlock. Publish the new URL with a trailing
+                        // slash to avoid the conflict and free the old one.
                         Some(holder) if has_moved(holder) => {
                             wanted.peer_urls =
                                 reported.peer_urls.iter().map(|url| format!("{url}/")).collect();
@@ -365,8 +368,8 @@ impl Cluster {
             })
     }
 
-    /// A member that may not know commands of this level: one of an earlier version, or one that was not met since this member
-    /// started, unless the log has proved that all know them.
+    /// A member that may not support this feature level: it runs an older version, or has not connected since
+    /// this member started and the log does not prove that all members support it.
     pub(crate) fn member_lacking_level(&self, level: u16, confirmed_level: u16) -> Option<String> {
         let handshakes = locked(&self.handshakes);
         let supports = |id| {
@@ -384,12 +387,12 @@ impl Cluster {
         })
     }
 
-    /// Whether there are, or were, others.
+    /// Whether the cluster has, or started with, more than one member.
     pub(crate) fn is_multi_member(&self) -> bool {
         self.initial_members.len() > 1 || self.membership.load().members.len() > 1
     }
 
-    /// The leader is another now, or there is none.
+    /// Records that the leader changed or was lost.
     pub(crate) fn on_leader_change(&self, has_leader: bool) {
         self.has_leader.store(has_leader, Ordering::Relaxed);
         self.leader_changed_at.store(self.clock.now(), Ordering::Relaxed);
@@ -398,12 +401,12 @@ impl Cluster {
         }
     }
 
-    /// When the leader of now became it, on the clock.
+    /// Monotonic time of the last leader change.
     pub(crate) fn leader_changed_at(&self) -> u64 {
         self.leader_changed_at.load(Ordering::Relaxed)
     }
 
-    /// What another member told last of its log.
+    /// The WAL space status that a peer last reported.
     pub(crate) fn peer_log_space(&self, id: u64) -> LogSpace {
         let links = self.links.load();
         links
@@ -436,13 +439,13 @@ impl Cluster {
         }
     }
 
-    /// Whether it is one as far as is known here; one that was just added may not be yet.
+    /// Whether `id` is a member according to local state, which may lag behind a recent addition.
     fn is_member(&self, id: u64) -> bool {
         let is_initial = || self.initial_members.iter().any(|member| member.id == id);
         self.membership.load().members.contains_key(&id) || is_initial()
     }
 
-    /// Whether a member that shows itself with this data directory may be listened to. Blocks, the first time.
+    /// Verifies a peer's data directory ID and records its handshake. Blocks on a disk write at first contact.
     fn register_peer(
         &self,
         id: u64,
@@ -459,7 +462,10 @@ impl Cluster {
             Ok(true) => {}
             Ok(false) => return Err(RejectReason::OtherData),
             Err(error) => {
-                tracing::error!(error = &error as &dyn std::error::Error, "a member was not noted");
+                tracing::error!(
+                    error = &error as &dyn std::error::Error,
+                    "cannot record the peer in the data directory"
+                );
                 return Err(RejectReason::Busy);
             }
         }
@@ -474,7 +480,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Whether a call is taken, and with which version of the protocol. Blocks, the first time.
+    /// Validates an incoming hello and returns the negotiated protocol version. Blocks on a disk write at
+    /// first contact.
     fn validate_hello(&self, hello: Hello) -> Result<u16, RejectReason> {
         let version = hello.common_version().ok_or(RejectReason::Version)?;
         if hello.cluster != self.identity.cluster {
@@ -486,7 +493,7 @@ impl Cluster {
         if hello.to != self.identity.member || hello.from == hello.to || hello.from == 0 {
             return Err(RejectReason::Address);
         }
-        // Who has left may be needed to find out that it has: until it is not, its calls are taken.
+        // A removed member may still be needed to complete its own removal, so accept it until it is released.
         if self.is_released(hello.from) {
             return Err(RejectReason::Removed);
         }
@@ -495,14 +502,14 @@ impl Cluster {
     }
 }
 
-/// The streams to one member; their tasks end when they are dropped.
+/// The outgoing streams to one peer. Dropping this stops their tasks.
 struct Streams {
     link: Arc<Link>,
     control: Outbox,
     bulk: Outbox,
 }
 
-/// The event loop's way to the other members.
+/// The event loop's handle for sending to peers.
 pub(crate) struct Peers {
     cluster: Arc<Cluster>,
     runtime: tokio::runtime::Handle,
@@ -518,16 +525,16 @@ impl Peers {
         }
     }
 
-    /// What is known about the cluster.
+    /// The shared cluster state.
     pub(crate) fn cluster(&self) -> &Arc<Cluster> {
         &self.cluster
     }
 
-    /// Connects to those that are members now, and to nobody else.
+    /// Opens and closes peer connections to match the membership.
     pub(crate) fn sync_membership(&mut self, membership: &Membership) {
         self.cluster.membership.store(Arc::new(membership.clone()));
         let own = self.cluster.identity.member;
-        // A member that joins knows nothing but whom it was told of.
+        // A joining member has no membership yet and uses the list it received at join time.
         let member_ids = if membership.is_empty() {
             self.cluster
                 .initial_members
@@ -544,7 +551,7 @@ impl Peers {
                 for (id, data_dir_id) in unpersisted {
                     if let Err(error) = cluster.known_peers.verify_member(id, data_dir_id) {
                         let error = &error as &dyn std::error::Error;
-                        tracing::error!(error, "a member was not noted");
+                        tracing::error!(error, "cannot record the peer in the data directory");
                     }
                 }
             });
@@ -576,15 +583,15 @@ impl Peers {
         self.streams.insert(id, Streams { link, control, bulk });
     }
 
-    /// Whether messages reach that member, as far as known.
+    /// Whether the peer is currently connected.
     pub(crate) fn is_reachable(&self, id: u64) -> bool {
         self.streams.get(&id).is_some_and(|streams| streams.link.is_up())
     }
 
-    /// Sends, or drops. A forwarded write that cannot leave comes back as an arrival.
+    /// Queues or drops a message without blocking. A forwarded write for a disconnected peer is returned to the inbox.
     pub(crate) fn send(&self, message: Message) {
         let Some(streams) = self.streams.get(&message.to) else {
-            return tracing::debug!(to = message.to, "message to nobody dropped");
+            return tracing::debug!(to = message.to, "dropped a message to an unknown peer");
         };
         let link = &streams.link;
         let kind = message.get_msg_type();
@@ -611,7 +618,7 @@ impl Peers {
         }
     }
 
-    /// Sends a snapshot in the background; its outcome comes as an input.
+    /// Sends a snapshot in the background. The result arrives in the inbox.
     pub(crate) fn send_snapshot(&self, message: Message, index: u64, store: Box<berth_store::Store>) {
         let to = message.to;
         let Some(streams) = self.streams.get(&to) else {
@@ -627,16 +634,16 @@ impl Peers {
             .spawn(snapshot::send(cluster, link, message, index, store));
     }
 
-    /// Tells a member that it has left.
+    /// Notifies a member of its removal.
     pub(crate) fn send_removed(&self, to: u64) {
         self.cluster.release_member(to);
         if let Some(streams) = self.streams.get(&to) {
-            // It is said again.
+            // If this is dropped, the notification is repeated later.
             drop(streams.control.send_removed());
         }
     }
 
-    /// The members that something was not sent to since the last call. To be called once a tick.
+    /// Takes the peers for which messages were dropped since the last call. Call once per tick.
     pub(crate) fn take_unreachable(&self) -> Vec<u64> {
         let lost = |streams: &&Streams| streams.link.has_dropped.swap(false, Ordering::Relaxed);
         self.streams

@@ -1,14 +1,14 @@
-//! Writes that came while nobody led, or while the leader could not be reached: held back until that is over or their time is
-//! up. They were given to nobody yet, so that none of them can be carried out twice.
+//! Buffers writes while there is no reachable leader, until one appears or they time out. They have not been
+//! proposed yet, so none can be applied twice.
 
 use crate::requests::Request;
 use berth_replica::{Millis, Reply, ReplyError, RequestId, Status};
 use std::collections::VecDeque;
 
-/// Bytes of their values; a write that goes beyond is refused likewise, unless it is the only one.
+/// Maximum bytes of buffered values. A single write may exceed it.
 const MAX_PENDING_BYTES: usize = 64 << 20;
 
-/// Writes held back; further ones go to the replica, which refuses them while nobody leads.
+/// Maximum buffered writes. Further ones go to the replica, which rejects them while there is no leader.
 const MAX_PENDING: usize = 4_096;
 
 pub(crate) struct PendingWrites {
@@ -18,7 +18,7 @@ pub(crate) struct PendingWrites {
 }
 
 impl PendingWrites {
-    /// `time` is how long a write waits for a leader.
+    /// `timeout` is how long a write waits for a leader.
     pub(crate) fn new(timeout: Millis) -> PendingWrites {
         PendingWrites {
             waiting: VecDeque::new(),
@@ -27,7 +27,7 @@ impl PendingWrites {
         }
     }
 
-    /// Holds a write back; gives it back if there are too many.
+    /// Buffers a write, or returns it if the buffer is full.
     pub(crate) fn add(&mut self, request: Request, now: Millis) -> Option<Request> {
         let bytes = request.value_bytes();
         let fits = self.waiting.is_empty() || self.bytes + bytes <= MAX_PENDING_BYTES;
@@ -39,13 +39,13 @@ impl PendingWrites {
         None
     }
 
-    /// All of them, in the order in which they came.
+    /// Takes all buffered writes in arrival order.
     pub(crate) fn take(&mut self) -> Vec<Request> {
         self.bytes = 0;
         self.waiting.drain(..).map(|(_, request)| request).collect()
     }
 
-    /// Answers those whose time is up.
+    /// Fails the writes that have timed out.
     pub(crate) fn expire(&mut self, now: Millis, index: u64, status: &Status) {
         while self.waiting.front().is_some_and(|(deadline, _)| *deadline <= now) {
             let Some((_, request)) = self.waiting.pop_front() else {
@@ -97,7 +97,7 @@ mod tests {
         assert_eq!(pending_writes.take().len(), 5);
         assert!(
             held(&mut pending_writes, 2 * MAX_PENDING_BYTES, 7),
-            "the only one always fits"
+            "a single write always fits"
         );
         assert!(!held(&mut pending_writes, 1, 7));
     }

@@ -1,4 +1,4 @@
-//! A gateway without data: it hands the requests of clients to the members of a cluster, and keeps track of these.
+//! The gateway: a stateless proxy that forwards client requests to cluster members and tracks the member list.
 
 mod forward;
 mod health;
@@ -25,72 +25,72 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc, watch};
 
-/// Connections of clients; more wait in the kernel's queue. Each may need another one to a member.
+/// Maximum client connections; further ones wait in the listen backlog. Each may also need an upstream connection.
 const MAX_CONNECTIONS: usize = 10_000;
-/// The head of a request has to come in this time, counted from the answer before it.
+/// Timeout for reading request headers, measured from the previous response.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
-/// The longest head of a request.
+/// Size limit for the request line and headers.
 const MAX_HEADER_BYTES: usize = 40 << 10;
-/// What was sent to a client has to arrive in this time.
+/// How long data sent to a client may remain unacknowledged.
 const TCP_USER_TIMEOUT_MS: u32 = 120_000;
-/// A client of which nothing is heard for so long is asked whether it is still there.
+/// Idle time before TCP keepalive probes are sent to a client.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
-/// Pause after an accept that failed for want of descriptors.
+/// Backoff after `accept` fails for lack of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
-/// Time for answering what is in flight at the end.
+/// How long shutdown waits for in-flight requests.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The settings of a gateway.
 #[derive(Clone, Debug)]
 pub struct ProxyConfig {
-    /// Where clients are served; port 0 takes a free one.
+    /// Plaintext listen addresses. Port 0 picks a free port.
     pub listen: Vec<SocketAddr>,
-    /// Where clients are served over TLS.
+    /// TLS listen addresses.
     pub listen_tls: Vec<SocketAddr>,
-    /// TLS at both sides.
+    /// TLS settings for clients and for upstream members.
     pub tls: ProxyTls,
-    /// Client URLs of members; the others are learned from them.
+    /// Initial client URLs of members; the rest are discovered through them.
     pub endpoints: Vec<String>,
-    /// Members of which only the addresses for other members are known.
+    /// Members known only by their peer URLs.
     pub initial_cluster: Vec<InitialMember>,
-    /// A domain whose SRV records name members.
+    /// DNS SRV settings for discovering members.
     pub discovery_srv: Option<SrvDiscovery>,
-    /// A directory in another store where the members that form the cluster find each other, and an HTTP proxy on the way to it.
+    /// The cluster's discovery URL, and an optional HTTP proxy for reaching it.
     pub discovery: Option<(String, Option<String>)>,
-    /// Only GET is let through.
+    /// Forward only GET requests.
     pub read_only: bool,
-    /// How long a member that failed is not tried again.
+    /// How long to skip a member after a failure.
     pub failure_wait: Duration,
-    /// Time between two looks at the list of members.
+    /// How often to refresh the member list.
     pub refresh_interval: Duration,
-    /// Time for a connection to a member.
+    /// Timeout for connecting to a member.
     pub dial_timeout: Duration,
-    /// What was sent to a member has to arrive in this time; `None`: no limit.
+    /// How long data sent to a member may remain unacknowledged; `None` for no limit.
     pub write_timeout: Option<Duration>,
-    /// An answer of a member has to begin in this time; `None`: no limit.
+    /// Timeout for a member's response headers; `None` for no limit.
     pub read_timeout: Option<Duration>,
-    /// The members' addresses are kept here, and count before the settings at the next start.
+    /// File that caches the members' peer URLs. On the next start it overrides the configured ones.
     pub state_file: Option<PathBuf>,
 }
 
-/// TLS of a gateway.
+/// TLS settings of a gateway.
 #[derive(Clone, Debug, Default)]
 pub struct ProxyTls {
-    /// What clients are shown, and what is demanded of them.
+    /// The server certificate and client certificate requirements.
     pub clients: TlsSettings,
-    /// How members are called whose URLs for clients are https. All clients of the gateway are one client to them.
+    /// Client TLS settings for the members' HTTPS client URLs. Members see all gateway clients as one TLS identity.
     pub members: ClientTlsSettings,
-    /// How members are asked for the list at their URLs for each other, where these are https.
+    /// TLS settings for fetching the member list from HTTPS peer URLs.
     pub peers: TlsSettings,
 }
 
-/// A running gateway. Dropping it ends it without waiting.
+/// A running gateway. Dropping it stops the gateway without waiting.
 #[derive(Debug)]
 pub struct Proxy {
     addrs: Vec<SocketAddr>,
-    /// Rises once: connections end with the request they are at.
+    /// Set once at shutdown: connections then close after their current request.
     draining: watch::Sender<bool>,
-    /// Closed when the last task that serves is gone.
+    /// Closed when the last server task exits.
     alive: mpsc::Receiver<()>,
     tracking: tokio::task::JoinHandle<()>,
 }
@@ -99,7 +99,7 @@ impl Proxy {
     /// Starts a gateway; when it returns, clients are served. It must run in a Tokio runtime.
     ///
     /// # Errors
-    /// When an address is in use, when certificates cannot be used, or when the records of a domain cannot be had.
+    /// An address is in use, a certificate is unusable, or the SRV lookup fails.
     pub async fn start(config: ProxyConfig) -> Result<Proxy, NodeError> {
         let settings = &config.tls.clients;
         tls::check(Port::Clients, settings, !config.listen_tls.is_empty())?;
@@ -112,7 +112,7 @@ impl Proxy {
         let addrs = listeners.iter().filter_map(BoundListener::address).collect();
         let gateway = Arc::new(Gateway::new(Arc::clone(&members), &config));
         let (draining, watched) = watch::channel(false);
-        // Nothing is ever sent: what counts is when all senders are gone.
+        // Nothing is sent on this channel; it only signals that all senders were dropped.
         let (alive_sender, alive) = mpsc::channel(1);
         let connection_slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
         for (listener, secure) in listeners.into_iter().map(BoundListener::parts) {
@@ -142,12 +142,13 @@ impl Proxy {
         &self.addrs
     }
 
-    /// Ends in order: no new connections, what is in flight is answered; watches are cut after some seconds.
+    /// Shuts down gracefully: stops accepting connections, finishes in-flight requests, and closes watches
+    /// after a few seconds.
     pub async fn shutdown(mut self) {
         self.draining.send_replace(true);
         let shutdown = async { while self.alive.recv().await.is_some() {} };
         if tokio::time::timeout(DRAIN_TIMEOUT, shutdown).await.is_err() {
-            tracing::debug!("cutting connections that did not end");
+            tracing::debug!("drain timed out; closing the remaining connections");
         }
     }
 }
@@ -189,7 +190,7 @@ async fn accept_loop(
 
 type Accepted = (TcpStream, SocketAddr, tokio::sync::OwnedSemaphorePermit);
 
-/// The next connection, taken when there is a place for it; none if that failed.
+/// Waits for a free connection slot, then accepts. `None` on failure.
 async fn accept(listener: &TcpListener, connection_slots: &Arc<Semaphore>) -> Option<Accepted> {
     let permit = Arc::clone(connection_slots).acquire_owned().await.ok()?;
     match listener.accept().await {
@@ -201,7 +202,7 @@ async fn accept(listener: &TcpListener, connection_slots: &Arc<Semaphore>) -> Op
     }
 }
 
-/// Serves a connection to its end.
+/// Serves a connection until it closes.
 async fn serve(
     socket: TcpStream,
     tls: Option<&Arc<Tls>>,
@@ -210,7 +211,7 @@ async fn serve(
     mut draining: watch::Receiver<bool>,
 ) {
     if let Err(error) = configure_socket(&socket, KEEPALIVE_IDLE, Some(TCP_USER_TIMEOUT_MS)) {
-        tracing::debug!(%error, "client left");
+        tracing::debug!(%error, "client disconnected");
         return;
     }
     let Some(tls) = tls else {
@@ -221,7 +222,7 @@ async fn serve(
         accepted = tls.accept(socket) => accepted,
         _ = draining.wait_for(|draining| *draining) => return,
     };
-    // Who was refused was told, as was the log.
+    // A failed handshake has already been reported to the client and logged.
     if let Ok(stream) = accepted {
         Box::pin(serve_stream(stream, client, gateway, draining)).await;
     }
@@ -272,14 +273,14 @@ async fn serve_stream<S: AsyncRead + AsyncWrite + Send + Unpin>(
     }
 }
 
-/// Lets the kernel find out that the other side is gone without a word.
+/// Sets `TCP_NODELAY`, and enables keepalive and `TCP_USER_TIMEOUT` to detect dead peers.
 fn configure_socket(
     socket: &TcpStream,
     keepalive_idle: Duration,
     user_timeout_ms: Option<u32>,
 ) -> std::io::Result<()> {
     use rustix::net::sockopt;
-    // Small answers are written whole: waiting for more to send would only delay them.
+    // Small responses are written in full, so Nagle's algorithm would only add latency.
     socket.set_nodelay(true)?;
     sockopt::set_socket_keepalive(socket, true)?;
     sockopt::set_tcp_keepidle(socket, keepalive_idle)?;

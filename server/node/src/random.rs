@@ -1,10 +1,10 @@
-//! Random numbers of the system.
+//! Random numbers from the OS.
 
 use crate::error::NodeError;
 use rustix::rand::{GetRandomFlags, getrandom};
 use std::io;
 
-/// A number that no other start of any member has.
+/// A random `u64`, in practice unique across members and restarts.
 pub(crate) fn random() -> Result<u64, NodeError> {
     let mut bytes = [0; 8];
     let filled = getrandom(&mut bytes, GetRandomFlags::empty())

@@ -1,4 +1,4 @@
-//! What the event loop is asked for, and what it shares with those who ask.
+//! Requests to the event loop, and the state it shares with request handlers.
 
 use crate::backlog::{Backlog, EventCharge};
 use crate::budget::{Budget, Permit};
@@ -18,44 +18,44 @@ use std::sync::atomic::{AtomicU8, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use tokio::sync::{mpsc, oneshot};
 
-/// What a change copies of a map that a reader still holds.
+/// Estimated copy-on-write cost of one change while a reader holds the old version.
 const COPY_BYTES_PER_CHANGE: u64 = 1 << 10;
 
-/// One thing the event loop is asked for.
+/// A request to the event loop.
 #[derive(Debug)]
 pub(crate) enum Request {
-    /// A write; answered once.
+    /// A write, which gets exactly one reply.
     Propose {
         command: Command,
         reply_tx: PendingReply,
     },
-    /// A linearizable read; the view published when the answer comes may serve it. With a question about a lease, the
-    /// answer is the time that it has left.
+    /// A linearizable read barrier: after the reply, the published view is current. With a lease query, the
+    /// reply is the lease's remaining time.
     QuorumRead {
         query: Option<LeaseQuery>,
         reply_tx: oneshot::Sender<Result<Millis, ReplyError>>,
     },
-    /// A watch.
+    /// Opens a watch.
     Watch {
         request: WatchRequest,
         reply_tx: oneshot::Sender<WatchResponse>,
     },
-    /// The whole state.
+    /// Takes a snapshot of the whole state.
     Snapshot {
         reply_tx: oneshot::Sender<StateSnapshot>,
     },
-    /// A change of the membership, or of the leader; only a leader makes one.
+    /// A membership change or leadership transfer. Only the leader performs it.
     Change {
         request: MembershipChange,
         reply_tx: oneshot::Sender<ChangeOutcome>,
     },
-    /// A snapshot was written, or could not be.
+    /// The snapshot thread finished, successfully or not.
     SnapshotDone { index: u64, saved: bool },
-    /// Look at [`Shared::stage`].
+    /// Wakes the loop to check [`Shared::stage`] and the peer inbox.
     Wake,
 }
 
-/// The way back to a writer. It holds the write's memory until the end, also if the client leaves before.
+/// A write's reply channel. It holds the write's memory permits until completion, even if the client disconnects.
 #[derive(Debug)]
 pub(crate) struct PendingReply {
     sender: oneshot::Sender<Reply>,
@@ -75,13 +75,13 @@ impl PendingReply {
     }
 
     pub(crate) fn send(self, reply: Reply) {
-        // Its client may have left.
+        // The client may have disconnected.
         drop(self.sender.send(reply));
     }
 }
 
 impl Request {
-    /// What of it can be large.
+    /// Total size of the request's values.
     pub(crate) fn value_bytes(&self) -> usize {
         if let Request::Propose { command, .. } = self {
             value_bytes(command)
@@ -91,7 +91,7 @@ impl Request {
     }
 }
 
-/// The part of a write that can be large.
+/// Total size of a command's values.
 pub(crate) fn value_bytes(command: &Command) -> usize {
     if let Kind::V3(command) = &command.kind {
         return command.write.bytes();
@@ -103,30 +103,30 @@ pub(crate) fn value_bytes(command: &Command) -> usize {
 #[derive(Debug)]
 pub(crate) struct StateSnapshot {
     pub(crate) store: Store,
-    /// The last log entry in it.
+    /// Index of the last applied log entry.
     pub(crate) applied: u64,
     pub(crate) term: u64,
 }
 
-/// The answer to a watch.
+/// The result of opening a watch.
 #[derive(Debug)]
 pub(crate) enum WatchResponse {
-    /// It is open. The numbers are those of the moment it began.
+    /// The watch is open. The indexes and term are as of its start.
     Open {
         index: u64,
         applied: u64,
         term: u64,
         receiver: WatchReceiver,
     },
-    /// The history does not reach back so far.
+    /// The requested index is older than the retained history.
     Cleared { oldest: u64, requested: u64, index: u64 },
-    /// There are as many as there may be.
+    /// The watch limit is reached.
     TooMany,
-    /// The node is ending.
+    /// The node is shutting down.
     ShuttingDown,
 }
 
-/// The state after a batch, for readers.
+/// The state published to readers after each batch.
 #[derive(Debug)]
 pub(crate) struct Published {
     pub(crate) view: View,
@@ -136,16 +136,16 @@ pub(crate) struct Published {
     pub(crate) times: ClockOffsets,
 }
 
-/// How far the node's end has come. Values only rise.
+/// The node's shutdown stages, which only advance.
 pub(crate) mod stage {
     pub(crate) const SERVING: u8 = 0;
-    /// Watches are to end.
+    /// Watches must be closed.
     pub(crate) const CLOSING_WATCHES: u8 = 1;
-    /// The loop is to end, after what is queued.
+    /// The event loop must exit after draining its queue.
     pub(crate) const STOPPING: u8 = 2;
 }
 
-/// What the event loop and its handles share.
+/// State shared by the event loop and its handles.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) published: ArcSwap<Published>,
@@ -153,7 +153,7 @@ pub(crate) struct Shared {
     pub(crate) stage: AtomicU8,
     pub(crate) limits: ClientLimits,
     pub(crate) budget: Arc<Budget>,
-    /// What waits for slow readers.
+    /// Accounts for data buffered for slow readers.
     pub(crate) backlog: Arc<Backlog>,
     pub(crate) send_cost: SendCost,
     pub(crate) v3: V3Shared,
@@ -175,7 +175,7 @@ impl Shared {
         }
     }
 
-    /// Follows the size of the state, after log entries of so many bytes.
+    /// Re-evaluates reader pins and the v3 quota, given the total bytes of applied entries.
     pub(crate) fn review_budget(&self, applied_bytes: u64) {
         let view = &self.published.load().view;
         let changes = view.index().saturating_add(view.v3().counts().puts);
@@ -183,7 +183,7 @@ impl Shared {
             applied_bytes.saturating_add(changes.saturating_mul(COPY_BYTES_PER_CHANGE)),
             view.bytes(),
         );
-        // The alarm and the compactor begin before the keys' share refuses a write.
+        // Lower the quota so that the alarm and compaction trigger before the keys' memory share rejects writes.
         let others = view.bytes() - view.v3().bytes() + berth_replica::MAX_ENTRY_BYTES as u64;
         self.v3.set_quota(
             self.limits
@@ -193,20 +193,20 @@ impl Shared {
         );
     }
 
-    /// Watches that were let go of since the loop last looked.
+    /// Watches dropped by clients since the event loop last checked.
     pub(crate) fn closed(&self) -> MutexGuard<'_, Vec<WatchId>> {
         self.closed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// What a watcher is sent.
+/// A notification sent to a watcher.
 #[derive(Debug)]
 pub(crate) struct WatchNotice {
     pub(crate) payload: WatchPayload,
     pub(crate) last: bool,
 }
 
-/// What a notice says.
+/// The content of a watch notification.
 #[derive(Debug)]
 pub(crate) enum WatchPayload {
     Event(Arc<RenderedEvent>),
@@ -214,22 +214,23 @@ pub(crate) enum WatchPayload {
     Progress(u64),
 }
 
-/// An event as its watchers are shown it: rendered by the first of them that sends it, for all.
+/// An event with lazily rendered JSON, shared by all its watchers.
 #[derive(Debug)]
 pub(crate) struct RenderedEvent {
     pub(crate) event: Arc<Event>,
     pub(crate) times: ClockOffsets,
-    /// Watchers that were told of it, and of the event before it.
+    /// Number of watchers notified of this event, and of the previous one.
     pub(crate) receivers: AtomicU32,
     pub(crate) previous_receivers: u32,
-    /// Accounted for while it waits for somebody. The event itself is in the history as well.
+    /// The rendered JSON, charged to the backlog until sent. The event itself is shared with the history.
     pub(crate) text: OnceLock<Bytes>,
-    /// Its values, once it stands behind other events. The history may drop it before it is rendered.
+    /// Backlog charge for the event's values once it queues behind other events, since the history may drop
+    /// it before it is rendered.
     pub(crate) queued: OnceLock<EventCharge>,
     pub(crate) backlog: Arc<Backlog>,
 }
 
-/// Keeps a text accounted for until the last connection has sent it.
+/// Keeps rendered JSON charged to the backlog until the last connection has sent it.
 struct EventText {
     text: Vec<u8>,
     _share: EventCharge,
@@ -242,7 +243,7 @@ impl AsRef<[u8]> for EventText {
 }
 
 impl RenderedEvent {
-    /// The document, with its newline.
+    /// The event as JSON, with a trailing newline.
     pub(crate) fn text(&self) -> Bytes {
         let text = self.text.get_or_init(|| {
             let text = keys_render::event(&self.event, self.times);
@@ -263,8 +264,8 @@ impl RenderedEvent {
             .get_or_init(|| self.backlog.add_event(values.map(<[u8]>::len).sum()));
     }
 
-    /// About how many watchers it goes to. The first of them may read this before the last is told, so the event before
-    /// it counts as well.
+    /// The approximate fan-out. Uses the previous event's count too, because the first watcher may read this
+    /// before the last is notified.
     pub(crate) fn receivers(&self) -> u32 {
         self.receivers
             .load(Ordering::Relaxed)
@@ -272,18 +273,18 @@ impl RenderedEvent {
     }
 }
 
-/// What a client asked to watch.
+/// The parameters of a watch.
 #[derive(Debug)]
 pub(crate) struct WatchRequest {
     pub(crate) key: Key,
     pub(crate) recursive: bool,
     pub(crate) stream: bool,
     pub(crate) since: Option<u64>,
-    /// Seconds between two notices of [`WatchPayload::Progress`].
+    /// Interval in seconds between [`WatchPayload::Progress`] notifications.
     pub(crate) progress: Option<NonZeroU64>,
 }
 
-/// An open watch in a connection's hands; closed when dropped.
+/// A connection's end of an open watch. Dropping it closes the watch.
 #[derive(Debug)]
 pub(crate) struct WatchReceiver {
     pub(crate) id: WatchId,
@@ -293,7 +294,7 @@ pub(crate) struct WatchReceiver {
 
 impl Drop for WatchReceiver {
     fn drop(&mut self) {
-        // Without a wake-up: the loop looks here at every turn, at the latest with its next tick.
+        // No wakeup is needed: the event loop checks this list on every iteration, at least once per tick.
         self.shared.closed().push(self.id);
     }
 }

@@ -1,18 +1,18 @@
-//! What it costs to send an event to one watcher.
+//! Measures the cost of sending an event to one watcher, for adaptive batching.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The longest time between two sends to a reader of events that many read.
+/// Maximum batching delay for events with many watchers.
 const MAX_BATCH_DELAY: Duration = Duration::from_millis(200);
 
-/// Of the time between two sends to a reader this part is for sends to the others; the rest is for those who write. Without it
-/// each write would wait until the event before it has gone to everybody, and there would never be two to send together.
+/// Event fan-out may use 1/N of the time, leaving the rest for writes. Otherwise each write would wait for
+/// the previous event's fan-out, and events would never be batched.
 const FAN_OUT_TIME_DIVISOR: u32 = 3;
 
-/// What a send costs here. Events that many watchers read are gathered, since a send to each of them costs far more than what
-/// is in it: between two sends to one reader lies several times as much for each reader of the event. An event after a quiet
-/// time goes out at once, and a few readers never wait for more than some sends.
+/// Moving average of the time per socket write, in nanoseconds. Per-write overhead dominates, so events are
+/// batched with a delay proportional to their number of watchers. The first event after an idle period is
+/// sent at once, and with few watchers the delay is negligible.
 #[derive(Debug)]
 pub(crate) struct SendCost(AtomicU64);
 
@@ -23,23 +23,23 @@ impl Default for SendCost {
 }
 
 impl SendCost {
-    /// A send that waited for a slow reader says nothing about the others.
+    /// Cap on a sample, because a write blocked by a slow reader is not representative.
     const MAX_SAMPLE_NANOS: u64 = 100_000;
-    /// So many sends make a new average.
+    /// Each sample contributes 1/N to the moving average.
     const WEIGHT: u64 = 64;
 
-    /// A send took so long.
+    /// Records the duration of one write.
     pub(crate) fn record(&self, took: Duration) {
         let nanos = u64::try_from(took.as_nanos())
             .unwrap_or(u64::MAX)
             .min(SendCost::MAX_SAMPLE_NANOS);
-        // A note that gets lost between two threads is one of many.
+        // This update is racy, but losing an occasional sample is harmless.
         let before = self.0.load(Ordering::Relaxed);
         let average = before - before / SendCost::WEIGHT + nanos / SendCost::WEIGHT;
         self.0.store(average, Ordering::Relaxed);
     }
 
-    /// What lies between two sends of events that so many read.
+    /// The batching delay for events with `readers` watchers.
     pub(crate) fn batch_delay(&self, readers: u32) -> Duration {
         let cost = Duration::from_nanos(self.0.load(Ordering::Relaxed));
         MAX_BATCH_DELAY.min(cost * FAN_OUT_TIME_DIVISOR * readers)

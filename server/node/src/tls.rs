@@ -1,7 +1,7 @@
-//! TLS of the ports for clients and for other members: settings, certificates and who may come in.
+//! TLS for the client and peer ports: settings, certificates and client verification.
 //!
-//! A port's files are read again when they change: a new connection gets what is in them now, the open ones go on. Only TLS
-//! 1.2 and 1.3 are spoken.
+//! Certificate files are reloaded when they change; existing connections are unaffected. Only TLS 1.2 and 1.3
+//! are supported.
 
 mod accept;
 mod client;
@@ -22,56 +22,55 @@ pub use protocol::TlsProtocol;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-/// TLS of a node.
+/// A node's TLS configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeTls {
-    /// Where clients are served over TLS; port 0 takes a free one.
+    /// TLS listen addresses for clients. Port 0 picks a free port.
     pub client_listen: Vec<SocketAddr>,
-    /// What the port for clients shows and demands.
+    /// TLS settings for the client port.
     pub client: TlsSettings,
-    /// The address for other members is served over TLS.
+    /// Whether the peer port uses TLS.
     pub peer_listen: bool,
-    /// What the port for other members shows and demands, and what is shown to them when they are called.
+    /// TLS settings for inbound and outbound peer connections.
     pub peer: TlsSettings,
 }
 
-/// Certificates of one kind of port.
+/// TLS settings for the client port or the peer port.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsSettings {
-    /// The certificate that is shown, with those between it and the authority: PEM.
+    /// PEM file with the certificate and any intermediates.
     pub cert: Option<PathBuf>,
-    /// Its private key: PEM.
+    /// PEM file with the private key.
     pub key: Option<PathBuf>,
-    /// The authorities whose certificates are taken: PEM.
+    /// PEM file with the trusted CAs.
     pub trusted_ca: Option<PathBuf>,
-    /// Whoever calls has to show a certificate of one of the authorities.
+    /// Require a client certificate signed by a trusted CA.
     pub require_client_cert: bool,
-    /// Certificates that were revoked: lists in PEM, or one in DER. An authority without a list there is not believed.
+    /// Revocation lists: several in PEM or one in DER. If set, certificates from a CA with no list are rejected.
     pub crl: Option<PathBuf>,
-    /// The common names that are let in; empty: all.
+    /// Allowed certificate common names; empty allows all.
     pub allowed_cn: Vec<String>,
-    /// The names or addresses of which a certificate has to be for one; empty: all.
+    /// A certificate must be valid for one of these host names or IP addresses; empty allows all.
     pub allowed_hostname: Vec<String>,
-    /// The certificate is one that its member made for itself: members take any from one another, and know nobody by it.
+    /// The certificate is self-signed and auto-generated. Peers accept any certificate, so traffic is
+    /// encrypted but not authenticated.
     pub self_signed: bool,
-    /// Members may call from addresses that their certificates do not name.
+    /// Allow peers to connect from addresses that are not in their certificates' SANs.
     pub skip_san_verification: bool,
-    /// The name for which the certificates of members that are called have to be; `None`: the host of their URL.
+    /// The server name to verify when dialing peers; `None` uses the URL's host.
     pub peer_server_name: Option<String>,
-    /// The versions and suites that are spoken.
+    /// The enabled TLS versions and cipher suites.
     pub protocol: TlsProtocol,
 }
 
-/// The kinds of ports, which have flags of their own.
+/// The client port or the peer port; each has its own TLS flags.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Port {
-    /// For clients.
     Clients,
-    /// For other members.
     Peers,
 }
 
-/// A setting, named by its flag.
+/// A TLS setting that maps to a command-line flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Setting {
     Cert,
@@ -108,7 +107,7 @@ impl Port {
     }
 }
 
-/// Refuses settings that contradict each other or would have no effect.
+/// Rejects settings that conflict or would have no effect.
 pub(crate) fn check(port: Port, settings: &TlsSettings, listens: bool) -> Result<(), TlsError> {
     let flag = |setting| port.flag(setting);
     match (&settings.cert, &settings.key) {
@@ -155,7 +154,7 @@ pub(crate) fn check(port: Port, settings: &TlsSettings, listens: bool) -> Result
         if given && settings.trusted_ca.is_none() {
             return Err(needs(setting, Setting::TrustedCa));
         }
-        // Members look at each other's certificates whoever calls; of clients nothing is seen that was not demanded.
+        // Peers always verify the server certificate, but client certificates are only seen if they are required.
         if given && port == Port::Clients && !settings.require_client_cert {
             return Err(needs(setting, Setting::RequireClientCert));
         }

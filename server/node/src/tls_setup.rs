@@ -1,18 +1,18 @@
-//! TLS of a node's ports from its settings, checked before any port is bound.
+//! Loads and validates a node's TLS configuration before any port is bound.
 
 use crate::config::NodeConfig;
 use crate::disk::Disk;
 use crate::tls::{NodeTls, Port, Setting, Tls, TlsError, TlsSettings, check};
 use std::sync::Arc;
 
-/// The TLS of both ports, read and ready.
+/// The loaded TLS state of the client and peer ports.
 #[derive(Debug)]
 pub(crate) struct PortTls {
     pub(crate) clients: Option<Arc<Tls>>,
     pub(crate) peers: Option<Arc<Tls>>,
 }
 
-/// Checks the settings against each other and reads all files. No port is bound before.
+/// Validates the settings and loads all files. Runs before any port is bound.
 pub(crate) fn load(config: &NodeConfig) -> Result<PortTls, TlsError> {
     let NodeTls {
         client_listen,
@@ -29,12 +29,15 @@ pub(crate) fn load(config: &NodeConfig) -> Result<PortTls, TlsError> {
     check(Port::Peers, peer, *peer_listen)?;
     check_cluster(config)?;
     if !client_listen.is_empty() && client.trusted_ca.is_some() && !client.require_client_cert {
-        tracing::warn!("clients are not asked for certificates: --client-cert-auth does that");
+        tracing::warn!("clients are not asked for certificates: use --client-cert-auth to require them");
     }
     warn_unused_protocol(client, peer);
     for url in &config.advertise_client_urls {
         if config.client_listen.is_empty() && url.starts_with("http://") {
-            tracing::warn!(url, "clients are told to use http, but only https is listened on");
+            tracing::warn!(
+                url,
+                "the advertised client URL is http, but all listeners use https"
+            );
         }
     }
     let open = |port, settings: &TlsSettings| match settings.cert {
@@ -47,23 +50,20 @@ pub(crate) fn load(config: &NodeConfig) -> Result<PortTls, TlsError> {
     })
 }
 
-/// Says what of the versions and suites has no effect.
+/// Warns about version and cipher suite settings that have no effect.
 fn warn_unused_protocol(client: &TlsSettings, peer: &TlsSettings) {
     if !client.protocol.is_default() && client.cert.is_none() && peer.cert.is_none() {
         tracing::warn!(
-            "--cipher-suites, --tls-min-version and --tls-max-version have no effect: nothing is https"
+            "--cipher-suites, --tls-min-version and --tls-max-version have no effect: no listener uses https"
         );
     }
     for name in client.protocol.ignored_suites() {
-        tracing::warn!(
-            name,
-            "--cipher-suites: this one is not spoken here, as it is not safe any more"
-        );
+        tracing::warn!(name, "--cipher-suites: ignoring an insecure cipher suite");
     }
 }
 
-/// Refuses a cluster whose URLs this member cannot speak to, or cannot be reached at. A directory that holds a member goes on
-/// as that one, whatever is said about its cluster.
+/// Rejects initial cluster URLs whose scheme does not match this member's TLS settings. Skipped if the data
+/// directory already holds a member.
 fn check_cluster(config: &NodeConfig) -> Result<(), TlsError> {
     if Disk::has_member(&config.data_dir) {
         return Ok(());

@@ -31,7 +31,7 @@ use hyper::Response;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
-/// What the handlers know.
+/// State shared by the HTTP handlers.
 #[derive(Debug)]
 pub(crate) struct App {
     pub(crate) handle: Handle,
@@ -44,15 +44,15 @@ pub(crate) struct App {
     pub(crate) set_log_level: Option<SetLogLevel>,
     pub(crate) extra_metrics: Option<fn(&mut Page)>,
     pub(crate) passwords: auth::Passwords,
-    /// Places of backups that are being read.
+    /// Limits concurrent backup downloads.
     pub(crate) backups: Arc<Semaphore>,
-    /// Turns of listings that are too long to be made at once.
+    /// Limits concurrent directory listings that are too large to render inline.
     pub(crate) long_listings: Arc<Semaphore>,
-    /// The turn of a transaction that keeps the event loop busy for milliseconds. Other writes come between two of them.
+    /// Serializes transactions that occupy the event loop for milliseconds, so that other writes can run between them.
     pub(crate) costly_txns: Pool,
-    /// Of the ports that have TLS.
+    /// Certificate expiry of each TLS port.
     pub(crate) certificates: Vec<CertificateExpiry>,
-    /// By what the hosts of a cluster are known, if it has some.
+    /// The key that authenticates container hosts, if the cluster has any.
     pub(crate) hosts_key: Option<HostsKey>,
     pub(crate) ca_keys: Option<std::path::PathBuf>,
     pub(crate) host_pages: Option<Arc<dyn HostPages>>,
@@ -77,7 +77,7 @@ impl App {
             costly_txns: Pool::new(1),
             certificates: [("clients", &config.tls.client), ("members", &config.tls.peer)]
                 .into_iter()
-                // Hosts renew theirs by themselves.
+                // Hosts renew their peer certificates automatically.
                 .filter(|(port, _)| *port == "clients" || config.hosts.is_none())
                 .filter_map(|(port, tls)| Some(CertificateExpiry::watch(port, tls.cert.as_deref()?)))
                 .collect(),
@@ -93,5 +93,5 @@ impl App {
     }
 }
 
-/// An answer on its way.
+/// An HTTP response of the client API.
 pub(crate) type ApiResponse = Response<Body>;

@@ -1,4 +1,4 @@
-//! etcd's v3 API, over gRPC and as JSON below `/v3/`.
+//! etcd's v3 API, over gRPC and the JSON gateway under `/v3/`.
 //!
 //! ```text
 //!   grpc ─────┐                      ┌─► kv, watch, lease, concurrency
@@ -6,7 +6,8 @@
 //!   gateway ──┘                      └─► members, maintenance, snapshot, users
 //! ```
 //!
-//! A handler does not know how its request came: it reads messages from an [`inbound::Inbound`], and the call encodes its answers.
+//! Handlers are transport-independent: they read messages from an [`inbound::Inbound`], and the call context
+//! encodes their responses.
 
 mod call;
 mod compactor;

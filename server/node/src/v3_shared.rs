@@ -1,4 +1,4 @@
-//! What the event loop, the calls of the v3 API and the pages share: the watches, the alarm, and how the member is doing.
+//! v3 state shared by the event loop, RPC handlers and operator endpoints: watches, the alarm, and member status.
 
 mod counts;
 
@@ -9,20 +9,20 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{Notify, watch};
 
-/// The alarm ends by itself below this share of the quota, in percent: a store at its limit does not flap.
+/// The NOSPACE alarm clears below this percentage of the quota. The hysteresis prevents flapping.
 const ALARM_CLEAR_PERCENT: u64 = 90;
 
-/// What open streams have to know about their member.
+/// The member's serving state, observed by open streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ServingState {
     Serving,
     /// There has been no leader for longer than an election takes.
     Leaderless,
-    /// The member ends, or its data is known to be old.
+    /// The member is shutting down, or its data is known to be stale.
     Stopped,
 }
 
-/// Tells a stream which of its watches have something to take.
+/// Notifies a stream which of its watches have pending events.
 #[derive(Debug, Default)]
 pub(crate) struct WatchNotifier {
     ready: Mutex<Vec<i64>>,
@@ -43,7 +43,7 @@ impl WatchNotifier {
         self.wakeup.notified().await;
     }
 
-    /// The ids that it rang for since the last call.
+    /// Takes the IDs of the watches notified since the last call.
     pub(crate) fn take(&self) -> Vec<i64> {
         std::mem::take(&mut self.ready())
     }
@@ -53,7 +53,7 @@ impl WatchNotifier {
     }
 }
 
-/// The bell of a watch's stream, and its id there.
+/// A watch's stream notifier and its ID within that stream.
 pub(crate) type WatchOwner = (Arc<WatchNotifier>, i64);
 
 #[derive(Debug)]
@@ -62,7 +62,7 @@ pub(crate) struct V3Shared {
     encoder: Mutex<EventEncoder>,
     pub(crate) condition: watch::Sender<ServingState>,
     pub(crate) counts: Counts,
-    /// The configured one, or less where the keys of v2 leave no more.
+    /// The effective quota: the configured one, or less if v2 keys leave too little memory.
     quota: AtomicU64,
     is_full: AtomicBool,
 }
@@ -79,7 +79,7 @@ impl V3Shared {
         }
     }
 
-    /// All watches. The event loop waits for whoever holds them.
+    /// Locks the watch registry. Holding the lock can block the event loop.
     pub(crate) fn watches(&self) -> MutexGuard<'_, Watches<WatchOwner>> {
         self.watches.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -89,7 +89,7 @@ impl V3Shared {
         self.encoder.try_lock().ok()
     }
 
-    /// Hands the watches what has changed up to this state, which readers can see already.
+    /// Dispatches changes up to this already published keyspace to the watches.
     pub(crate) fn advance(&self, keyspace: &Arc<Keyspace>) {
         self.watches()
             .advance(keyspace, |(notifier, id)| notifier.notify(*id));
@@ -108,7 +108,7 @@ impl V3Shared {
             .send_if_modified(|current| std::mem::replace(current, condition) != condition);
     }
 
-    /// Whether the alarm NOSPACE is on at this state. Members with the same quota agree on it, since they have the same state.
+    /// Updates and returns the NOSPACE alarm. Members with the same quota agree on it, since their state is identical.
     pub(crate) fn is_full(&self, keyspace: &Keyspace) -> bool {
         let (bytes, quota) = (keyspace.bytes(), self.quota());
         let was_full = self.is_full.load(Ordering::Relaxed);
@@ -122,19 +122,19 @@ impl V3Shared {
                      (--quota-backend-bytes, --memory-budget)"
                 );
             } else {
-                tracing::info!(bytes, quota, "the alarm NOSPACE is over");
+                tracing::info!(bytes, quota, "alarm NOSPACE cleared");
             }
         }
         is_full
     }
 
-    /// The same without ending it: that is left to the next write, look at the health or look of the compactor, so a script that
-    /// compacts and then disarms finds its alarm.
+    /// Like `is_full`, but leaves clearing to the next write, health check or compactor run, so a script that
+    /// compacts and then disarms still finds the alarm.
     pub(crate) fn has_alarm(&self, keyspace: &Keyspace) -> bool {
         self.is_full.load(Ordering::Relaxed) || self.is_full(keyspace)
     }
 
-    /// Ends the alarm now, unless the state is above the quota.
+    /// Clears the alarm, unless the keyspace is still over quota.
     pub(crate) fn disarm(&self, keyspace: &Keyspace) {
         self.is_full
             .store(keyspace.bytes() > self.quota(), Ordering::Relaxed);

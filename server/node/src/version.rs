@@ -1,13 +1,13 @@
-//! Which release of etcd this stands for.
+//! The etcd version that Berth reports.
 
 use berth_wire::etcd::Version;
 
-/// The release of etcd whose APIs these are: clients choose what they may ask for by it. Kubernetes asks for the
-/// progress of watches from this one on.
+/// The etcd release whose APIs are implemented. Clients use it for feature detection; Kubernetes requests
+/// watch progress starting with this version.
 pub const COMPATIBLE: &str = "3.5.13";
 pub(crate) const COMPATIBLE_CLUSTER: &str = "3.5.0";
 
-/// The answer, which is the same for everybody.
+/// The JSON body of `/version`.
 pub(crate) fn document() -> String {
     let version = Version {
         etcdserver: COMPATIBLE.to_owned(),

@@ -1,4 +1,4 @@
-//! The channels between the replica's watches and the connections that wait for their events.
+//! Delivers v2 watch events from the replica to client connections.
 
 use crate::handle::MAX_REQUESTS;
 use crate::requests::{
@@ -12,36 +12,36 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::{mpsc, oneshot};
 
-/// Events that wait for a slow reader of a stream (etcd has 100): as many as may come at once, from all requests that waited for the
-/// event loop. One more ends its stream: the reader comes back with the index of the last event it saw.
+/// Events buffered per streaming watch (etcd buffers 100), enough for a burst from a full request queue.
+/// Overflow ends the stream, and the client resumes from its last index.
 const STREAM_BUFFER: usize = MAX_REQUESTS;
 
-/// While as much waits for slow readers as may, a stream for which so many events wait ends. One that is read is rarely so
-/// far behind.
+/// While the slow-reader backlog is full, a stream with this many queued events is closed. An active reader
+/// is rarely this far behind.
 const LAG_THRESHOLD_EVENTS: usize = 8;
 
 struct Watcher {
-    /// Until the replica says that the watch is open.
+    /// Held until the replica confirms that the watch is open.
     opening: Option<(oneshot::Sender<WatchResponse>, WatchReceiver)>,
     events: mpsc::Sender<WatchNotice>,
 }
 
-/// A watcher's wish to hear how far the store has come.
+/// A watcher's subscription to progress notifications.
 struct ProgressSubscription {
     id: WatchId,
     seconds: NonZeroU64,
-    /// It ends with its first notice.
+    /// A long poll, which ends with its first notification.
     is_poll: bool,
 }
 
 pub(crate) struct WatchHub {
     shared: Arc<Shared>,
     open: HashMap<WatchId, Watcher>,
-    /// The last event that was told to somebody.
+    /// The last event delivered, cached so that watchers share its rendering.
     rendered: Option<Arc<RenderedEvent>>,
-    /// Watches that have ended stay here for a second at most.
+    /// Entries of closed watches are removed within a second.
     progress: Vec<ProgressSubscription>,
-    /// The second of the clock in which progress was last told.
+    /// The clock second of the last round of progress notifications.
     last_progress_second: u64,
     next_id: u64,
     is_shut_down: bool,
@@ -60,7 +60,7 @@ impl WatchHub {
         }
     }
 
-    /// Takes a client's request; gives the input that opens the watch.
+    /// Registers a watch request and returns the replica input that opens it.
     pub(crate) fn open(
         &mut self,
         request: WatchRequest,
@@ -81,7 +81,7 @@ impl WatchHub {
         let capacity = match (request.stream, replays_history) {
             (false, _) => 1,
             (true, false) => STREAM_BUFFER,
-            // All of the history may come at once. A channel takes memory only for what is in it.
+            // The whole history may arrive at once. The channel allocates memory only for queued events.
             (true, true) => STREAM_BUFFER + HISTORY_EVENTS,
         };
         let (sender, events) = mpsc::channel(capacity);
@@ -111,16 +111,16 @@ impl WatchHub {
         })
     }
 
-    /// The watch is open: `open` makes the answer to the client.
+    /// Confirms that a watch is open. `open` builds the response.
     pub(crate) fn opened(&mut self, id: WatchId, open: impl FnOnce(WatchReceiver) -> WatchResponse) {
         let opening = self.open.get_mut(&id).and_then(|watcher| watcher.opening.take());
         if let Some((reply_tx, receiver)) = opening {
-            // Who left meanwhile drops the listener, which closes the watch.
+            // If the client has disconnected, the receiver is dropped, which closes the watch.
             drop(reply_tx.send(open(receiver)));
         }
     }
 
-    /// The watch is closed, or never was open.
+    /// Removes a watch, sending `response` if it was still opening.
     pub(crate) fn cleared(&mut self, id: WatchId, response: WatchResponse) {
         if let Some(watcher) = self.open.remove(&id)
             && let Some((reply_tx, _)) = watcher.opening
@@ -131,7 +131,7 @@ impl WatchHub {
     }
 
     pub(crate) fn notify(&mut self, id: WatchId, event: Arc<Event>, last: bool) {
-        // Whoever reads its last event finds the watch no longer counted.
+        // Update the watcher count before the client can see its last event.
         let ended = if last { self.open.remove(&id) } else { None };
         if last {
             self.update_watcher_gauge();
@@ -146,7 +146,7 @@ impl WatchHub {
         let queued = watcher.events.max_capacity() - watcher.events.capacity();
         let lags = queued >= LAG_THRESHOLD_EVENTS;
         if let Some(before) = before.as_ref().filter(|_| lags) {
-            // What waits for this reader counts, also where no other has asked for its text.
+            // Render the event so that it counts toward the backlog even if no other watcher has rendered it.
             drop(before.text());
         }
         let same = before.filter(|rendered| Arc::ptr_eq(&rendered.event, &event));
@@ -170,20 +170,20 @@ impl WatchHub {
         let payload = WatchPayload::Event(rendered);
         let delivered = !is_full && watcher.events.try_send(WatchNotice { payload, last }).is_ok();
         if is_full {
-            // Its reader keeps all that it has not taken until its connection is cut.
+            // A slow reader retains its unread events until its connection is closed.
             self.shared.backlog.evict_oldest();
         }
         if !delivered {
             tracing::debug!(watch = id.0, "slow watcher closed");
             self.shared.closed().push(id);
-            // The reader still gets what is in the channel.
+            // The reader still receives the events already queued.
             self.open.remove(&id);
             self.update_watcher_gauge();
         }
     }
 
-    /// Tells those who asked for it that they have all their events up to `index`. It is due at whole multiples of their
-    /// seconds, so that one wake-up serves them all.
+    /// Notifies subscribed watchers that they have all events up to `index`. Notifications are aligned to
+    /// multiples of their interval, so that one wakeup serves them all.
     pub(crate) fn send_progress(&mut self, index: u64, now: Millis) {
         let second = now / 1_000;
         let before = std::mem::replace(&mut self.last_progress_second, second);
@@ -195,9 +195,9 @@ impl WatchHub {
             let Some(watcher) = open.get(&subscription.id) else {
                 return false;
             };
-            // Of a watch that is still opening the replica has not searched the history yet.
+            // Skip watches that are still opening: the replica has not searched their history yet.
             if watcher.opening.is_none() && second / subscription.seconds != before / subscription.seconds {
-                // A reader without room has events to read.
+                // If the channel is full, the watcher has events to read anyway.
                 drop(watcher.events.try_send(WatchNotice {
                     payload: WatchPayload::Progress(index),
                     last: subscription.is_poll,
@@ -211,7 +211,7 @@ impl WatchHub {
         self.update_watcher_gauge();
     }
 
-    /// The watches that connections let go of, to be told to the replica.
+    /// Takes the watches dropped by their connections, to be unregistered from the replica.
     pub(crate) fn take_closed(&mut self) -> Vec<WatchId> {
         let closed = std::mem::take(&mut *self.shared.closed());
         if !closed.is_empty() {
@@ -223,13 +223,13 @@ impl WatchHub {
         closed
     }
 
-    /// Ends all watches and opens no more.
+    /// Closes all watches and rejects new ones.
     pub(crate) fn shutdown(&mut self) {
         self.is_shut_down = true;
         self.close_all();
     }
 
-    /// Ends all watches; others may be opened.
+    /// Closes all watches; new ones are still accepted.
     pub(crate) fn close_all(&mut self) {
         self.open.clear();
         self.update_watcher_gauge();

@@ -1,4 +1,4 @@
-//! Changes of the membership, in the old and the new form.
+//! Raft configuration changes, in V1 and V2 form.
 
 use std::borrow::Cow;
 
@@ -6,7 +6,7 @@ use crate::eraftpb::{
     ConfChange, ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState,
 };
 
-/// A change of one member.
+/// Creates a configuration change for one member.
 #[must_use]
 pub fn new_conf_change_single(node_id: u64, kind: ConfChangeType) -> ConfChangeSingle {
     ConfChangeSingle {
@@ -15,13 +15,13 @@ pub fn new_conf_change_single(node_id: u64, kind: ConfChangeType) -> ConfChangeS
     }
 }
 
-/// A change in either form.
+/// A `ConfChange` or a `ConfChangeV2`.
 pub trait ConfChangeI {
-    /// The new form.
+    /// Converts to a `ConfChangeV2`.
     fn into_v2(self) -> ConfChangeV2;
-    /// The new form, without a copy where it is one.
+    /// Converts to a `ConfChangeV2`, borrowing if it already is one.
     fn as_v2(&self) -> Cow<'_, ConfChangeV2>;
-    /// The old form, if it is one.
+    /// The V1 `ConfChange`, if this is one.
     fn as_v1(&self) -> Option<&ConfChange>;
 }
 
@@ -61,7 +61,7 @@ impl ConfChangeI for ConfChangeV2 {
 }
 
 impl ConfChangeV2 {
-    /// Whether it is made by joint consensus, and if so, whether that ends by itself.
+    /// `Some(auto_leave)` if the change enters joint consensus.
     #[must_use]
     pub fn enter_joint(&self) -> Option<bool> {
         match self.get_transition() {
@@ -71,14 +71,14 @@ impl ConfChangeV2 {
         }
     }
 
-    /// Whether it ends joint consensus.
+    /// Whether the change leaves joint consensus.
     #[must_use]
     pub fn leave_joint(&self) -> bool {
         self.get_transition() == ConfChangeTransition::Auto && self.changes.is_empty()
     }
 }
 
-/// Whether two lists name the same members, in any order.
+/// Whether two configurations are equal, ignoring member order.
 #[must_use]
 pub fn conf_state_eq(left: &ConfState, right: &ConfState) -> bool {
     let same = |left: &[u64], right: &[u64]| {

@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use prost::Enumeration;
 use prost::bytes::Bytes;
 
-/// What an entry of the log carries.
+/// The type of a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Enumeration)]
 #[repr(i32)]
 pub enum EntryType {
@@ -18,7 +18,7 @@ pub enum EntryType {
     EntryConfChangeV2 = 2,
 }
 
-/// What a message says.
+/// The type of a Raft message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Enumeration)]
 #[repr(i32)]
 #[allow(missing_docs, reason = "the names are those of the Raft paper and of raft-rs")]
@@ -44,83 +44,83 @@ pub enum MessageType {
     MsgRequestPreVoteResponse = 18,
 }
 
-/// How a change of the membership is made.
+/// How a configuration change uses joint consensus.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Enumeration)]
 #[repr(i32)]
 pub enum ConfChangeTransition {
     /// In one step where that is safe, by joint consensus otherwise.
     Auto = 0,
-    /// By joint consensus, which ends by itself.
+    /// Uses joint consensus and leaves it automatically.
     Implicit = 1,
-    /// By joint consensus, which an empty change ends.
+    /// Uses joint consensus and leaves it when an empty change is proposed.
     Explicit = 2,
 }
 
-/// What a change does with a member.
+/// The operation of a configuration change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Enumeration)]
 #[repr(i32)]
 pub enum ConfChangeType {
-    /// It votes from then on.
+    /// Adds a voter, or promotes a learner.
     AddNode = 0,
-    /// It is no member any more.
+    /// Removes a member.
     RemoveNode = 1,
-    /// It receives the log without a vote.
+    /// Adds a non-voting learner.
     AddLearnerNode = 2,
 }
 
-/// An entry of the log.
+/// A Raft log entry.
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
 pub struct Entry {
     /// An [`EntryType`].
     #[prost(enumeration = "EntryType", tag = "1")]
     pub entry_type: i32,
-    /// The term of the leader that made it.
+    /// The term in which the entry was created.
     #[prost(uint64, tag = "2")]
     pub term: u64,
-    /// Its place in the log.
+    /// The log index.
     #[prost(uint64, tag = "3")]
     pub index: u64,
-    /// What is to be applied. Clones share it: Raft makes one for the log, for each follower, and to apply it.
+    /// The command to apply. Reference-counted, because Raft clones it for the log, for each follower and for applying.
     #[prost(bytes = "bytes", tag = "4")]
     pub data: Bytes,
-    /// What the proposer wants to find with it.
+    /// Opaque context set by the proposer.
     #[prost(bytes = "bytes", tag = "6")]
     pub context: Bytes,
-    /// Not in use any more; old logs may have it.
+    /// Deprecated; may appear in old logs.
     #[prost(bool, tag = "5")]
     pub sync_log: bool,
 }
 
-/// Where in the log a snapshot stands.
+/// A snapshot's log position and configuration.
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
 pub struct SnapshotMetadata {
-    /// The members at that place.
+    /// The configuration at the snapshot's index.
     #[prost(message, optional, tag = "1")]
     pub conf_state: Option<ConfState>,
-    /// The last entry that it holds.
+    /// Index of the last included entry.
     #[prost(uint64, tag = "2")]
     pub index: u64,
-    /// That entry's term.
+    /// Term of the last included entry.
     #[prost(uint64, tag = "3")]
     pub term: u64,
-    /// Berth's own: the level of the commands that all members know, as the log proved it up to that place. Members of earlier
-    /// versions skip it.
+    /// Berth extension: the feature level that the log up to this index proves all members support. Older
+    /// versions ignore it.
     #[prost(uint32, tag = "100")]
     pub level: u32,
 }
 
-/// The state machine at one place of the log.
+/// A snapshot of the state machine.
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
 pub struct Snapshot {
-    /// The state.
+    /// The serialized state.
     #[prost(bytes = "vec", tag = "1")]
     pub data: Vec<u8>,
-    /// The place.
+    /// The snapshot's index, term and configuration.
     #[prost(message, optional, tag = "2")]
     pub metadata: Option<SnapshotMetadata>,
 }
 
-/// What one member sends to another.
+/// A Raft message between members.
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
 pub struct Message {
     /// A [`MessageType`].
@@ -138,118 +138,118 @@ pub struct Message {
     /// The term of the entry at `index`, after which `entries` follow.
     #[prost(uint64, tag = "5")]
     pub log_term: u64,
-    /// A place in the log; which one depends on the type.
+    /// A log index whose meaning depends on the message type.
     #[prost(uint64, tag = "6")]
     pub index: u64,
     /// Entries to append or to propose.
     #[prost(message, repeated, tag = "7")]
     pub entries: Vec<Entry>,
-    /// The last entry that is known to be committed.
+    /// The commit index.
     #[prost(uint64, tag = "8")]
     pub commit: u64,
-    /// That entry's term.
+    /// The term of the entry at the commit index.
     #[prost(uint64, tag = "15")]
     pub commit_term: u64,
-    /// A snapshot, for who is too far behind for entries.
+    /// A snapshot for a follower that is too far behind to catch up from the log.
     #[prost(message, optional, tag = "9")]
     pub snapshot: Option<Snapshot>,
-    /// A follower asks for a snapshot of at least this place.
+    /// The minimum index of the snapshot that a follower requests.
     #[prost(uint64, tag = "13")]
     pub request_snapshot: u64,
-    /// The answer is no.
+    /// Whether the request was rejected.
     #[prost(bool, tag = "10")]
     pub reject: bool,
-    /// Where the leader may go on after a no.
+    /// The index from which the leader should retry after a rejected append.
     #[prost(uint64, tag = "11")]
     pub reject_hint: u64,
-    /// What the asker wants to find in the answer.
+    /// Opaque context, echoed in the response.
     #[prost(bytes = "vec", tag = "12")]
     pub context: Vec<u8>,
-    /// The priority as it was before it could be negative.
+    /// The legacy unsigned form of `priority`.
     #[prost(uint64, tag = "14")]
     pub deprecated_priority: u64,
-    /// How much the sender is to be preferred as leader.
+    /// The sender's election priority.
     #[prost(int64, tag = "16")]
     pub priority: i64,
 }
 
-/// What a member must not forget between two answers.
+/// Raft state that must be persisted before responding.
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
 pub struct HardState {
-    /// Its term.
+    /// The current term.
     #[prost(uint64, tag = "1")]
     pub term: u64,
-    /// For whom it voted in that term, 0 for nobody.
+    /// The member voted for in this term, or 0.
     #[prost(uint64, tag = "2")]
     pub vote: u64,
-    /// The last entry that it knows to be committed.
+    /// The commit index.
     #[prost(uint64, tag = "3")]
     pub commit: u64,
 }
 
-/// The members.
+/// The Raft configuration: voters and learners.
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
 pub struct ConfState {
-    /// Who votes.
+    /// The voting members.
     #[prost(uint64, repeated, tag = "1")]
     pub voters: Vec<u64>,
-    /// Who receives the log without a vote.
+    /// The non-voting members.
     #[prost(uint64, repeated, tag = "2")]
     pub learners: Vec<u64>,
-    /// Who voted before; empty outside of joint consensus.
+    /// Voters of the outgoing configuration; empty outside joint consensus.
     #[prost(uint64, repeated, tag = "3")]
     pub voters_outgoing: Vec<u64>,
-    /// Who becomes a learner when joint consensus ends.
+    /// Members that become learners on leaving joint consensus.
     #[prost(uint64, repeated, tag = "4")]
     pub learners_next: Vec<u64>,
-    /// Joint consensus ends by itself.
+    /// Whether joint consensus is left automatically.
     #[prost(bool, tag = "5")]
     pub auto_leave: bool,
 }
 
-/// A change of one member, as logs before [`ConfChangeV2`] have it.
+/// A legacy single-member configuration change, superseded by [`ConfChangeV2`].
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
 pub struct ConfChange {
     /// A [`ConfChangeType`].
     #[prost(enumeration = "ConfChangeType", tag = "2")]
     pub change_type: i32,
-    /// The member.
+    /// The member's ID.
     #[prost(uint64, tag = "3")]
     pub node_id: u64,
-    /// What the proposer wants to find with it.
+    /// Opaque context set by the proposer.
     #[prost(bytes = "vec", tag = "4")]
     pub context: Vec<u8>,
-    /// The change's own number.
+    /// The ID of this change.
     #[prost(uint64, tag = "1")]
     pub id: u64,
 }
 
-/// A change of one member.
+/// One member's change within a [`ConfChangeV2`].
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
 pub struct ConfChangeSingle {
     /// A [`ConfChangeType`].
     #[prost(enumeration = "ConfChangeType", tag = "1")]
     pub change_type: i32,
-    /// The member.
+    /// The member's ID.
     #[prost(uint64, tag = "2")]
     pub node_id: u64,
 }
 
-/// A change of any number of members.
+/// A configuration change for any number of members.
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
 pub struct ConfChangeV2 {
     /// A [`ConfChangeTransition`].
     #[prost(enumeration = "ConfChangeTransition", tag = "1")]
     pub transition: i32,
-    /// What changes; nothing ends joint consensus.
+    /// The changes. An empty list leaves joint consensus.
     #[prost(message, repeated, tag = "2")]
     pub changes: Vec<ConfChangeSingle>,
-    /// What the proposer wants to find with it.
+    /// Opaque context set by the proposer.
     #[prost(bytes = "vec", tag = "3")]
     pub context: Vec<u8>,
 }
 
-/// The accessors that raft-rs calls, by the kind of the field.
+/// Generates the accessors that raft-rs calls, by field kind.
 macro_rules! accessors {
     ($message:ident: $($kind:ident $field:ident: $type:ty = $($name:ident),+;)+) => {
         impl $message {
@@ -269,12 +269,12 @@ macro_rules! accessors {
             self.$field = value;
         }
     };
-    // A number without a name came from elsewhere and was not looked at: going on would take it for another one.
+    // An unknown enum value means unvalidated input. Panic rather than treat it as another variant.
     (@choice $field:ident $type:ty, $get:ident) => {
         #[doc = concat!("The field `", stringify!($field), "`.")]
         ///
         /// # Panics
-        /// When the number has no name: who takes messages from elsewhere checks them first.
+        /// If the enum value is unknown. Validate messages from the network first.
         #[inline]
         #[must_use]
         pub fn $get(&self) -> $type {
@@ -400,7 +400,7 @@ accessors! { ConfChangeV2:
 }
 
 impl Snapshot {
-    /// Whether it stands for no place of the log.
+    /// Whether the snapshot is empty (index 0).
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.get_metadata().index == 0
@@ -427,7 +427,7 @@ mod tests {
 
     use super::*;
 
-    /// Logs on disk and other members have these bytes, which `protoc --encode` wrote.
+    /// Existing logs and peers depend on this encoding. The expected bytes come from `protoc --encode`.
     #[test]
     fn bytes_are_those_of_the_published_crate() {
         let entry = Entry {

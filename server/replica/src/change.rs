@@ -1,4 +1,4 @@
-//! Changes of the membership: which are refused and why, and the log entries that carry the others.
+//! Validation of membership changes, and their encoding as log entries.
 
 use crate::entry::{self, Origin};
 use crate::error::{ChangeError, CodecError};
@@ -6,22 +6,22 @@ use crate::members::{Change, Member, Membership};
 use prost::Message as _;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, Entry, EntryType};
 
-/// Members at a time: every one more costs each write a message, and each voter more a vote.
+/// Maximum cluster size. Each member adds a message per write, and each voter enlarges the quorum.
 const MAX_MEMBERS: usize = 32;
 
-/// What a leader knows when it is asked for a change.
+/// The leader's state used to validate a membership change.
 pub(crate) struct LeaderView<'a> {
     pub(crate) membership: &'a Membership,
-    /// How far a member's durable log is known to agree with the leader's; the leader's own for itself.
+    /// A member's match index; for the leader, its own durable index.
     pub(crate) matched: &'a dyn Fn(u64) -> u64,
-    /// Whether a member was heard of within an election time-out.
+    /// Whether a member was active within the last election timeout.
     pub(crate) alive: &'a dyn Fn(u64) -> bool,
     pub(crate) leader: u64,
-    /// A learner must have this much of the leader's log, in percent.
+    /// Percentage of the leader's log that a learner needs for promotion.
     pub(crate) promotion_percent: u64,
 }
 
-/// Whether the change may be proposed.
+/// Checks whether the change may be proposed.
 pub(crate) fn check(change: &Change, view: &LeaderView<'_>) -> Result<(), ChangeError> {
     let membership = view.membership;
     match change {
@@ -91,7 +91,7 @@ fn check_attributes(member: &Member, membership: &Membership) -> Result<(), Chan
     }
 }
 
-/// A voter that lacks much of the log would take part in each majority without being of use to it.
+/// Requires the learner to be caught up: a lagging voter raises the quorum without helping to commit.
 fn check_learner(id: u64, view: &LeaderView<'_>) -> Result<(), ChangeError> {
     check_is_member(id, view.membership)?;
     if !view.membership.learners.contains(&id) {
@@ -110,7 +110,7 @@ fn check_learner(id: u64, view: &LeaderView<'_>) -> Result<(), ChangeError> {
     Ok(())
 }
 
-/// Those that are up must be a majority before the change and after it: nobody is there to undo it else.
+/// Live voters must form a quorum both before and after the change; otherwise it could not be undone.
 fn check_quorum(view: &LeaderView<'_>, joins: Option<u64>, leaves: Option<u64>) -> Result<(), ChangeError> {
     let before = &view.membership.voters;
     let mut after = before.clone();
@@ -128,7 +128,7 @@ fn check_quorum(view: &LeaderView<'_>, joins: Option<u64>, leaves: Option<u64>) 
     Ok(())
 }
 
-/// The change as Raft knows it. More than one voter changes by a joint state, which ends by itself.
+/// Converts to a Raft `ConfChangeV2`. Changing several voters uses joint consensus with auto-leave.
 fn raft_change(change: &Change) -> ConfChangeV2 {
     let single = |kind: ConfChangeType, node_id| ConfChangeSingle {
         change_type: kind as i32,
@@ -142,7 +142,7 @@ fn raft_change(change: &Change) -> ConfChangeV2 {
             single(ConfChangeType::AddNode, *new),
             single(ConfChangeType::RemoveNode, *old),
         ],
-        // Raft takes member 0 for no change: the entry only keeps its place among the other changes.
+        // Raft treats node ID 0 as a no-op, so the entry is only ordered with the other configuration changes.
         Change::Update(_) => vec![single(ConfChangeType::AddNode, 0)],
     };
     ConfChangeV2 {
@@ -151,8 +151,8 @@ fn raft_change(change: &Change) -> ConfChangeV2 {
     }
 }
 
-/// An entry to propose. One that adds a member also says what it is added to, so that the newcomer, which knows nothing,
-/// can begin with it.
+/// Builds the log entry for a change. An addition also carries the previous membership, from which the new
+/// member bootstraps.
 pub(crate) fn encode(origin: Origin, change: &Change, membership: &Membership) -> Entry {
     let mut context = origin.encode();
     let bytes = change.encode();
@@ -169,7 +169,7 @@ pub(crate) fn encode(origin: Origin, change: &Change, membership: &Membership) -
     }
 }
 
-/// The entry that ends a joint state.
+/// The entry that leaves joint consensus.
 pub(crate) fn leave_joint() -> Entry {
     Entry {
         entry_type: EntryType::EntryConfChangeV2 as i32,
@@ -177,19 +177,19 @@ pub(crate) fn leave_joint() -> Entry {
     }
 }
 
-/// What a committed entry of this kind does.
+/// A decoded configuration change entry.
 pub(crate) enum ConfEntry {
     LeaveJoint,
     Change {
         origin: Origin,
         change: Box<Change>,
         raft: ConfChangeV2,
-        /// What a new member is added to.
+        /// For an addition, the membership before it.
         before: Option<Box<Membership>>,
     },
 }
 
-/// The parts of an entry made by [`encode`] or [`leave_joint`].
+/// Decodes an entry built by [`encode`] or [`leave_joint`].
 pub(crate) fn decode(entry: &Entry) -> Result<ConfEntry, CodecError> {
     if entry.data.is_empty() && entry.context.is_empty() {
         return Ok(ConfEntry::LeaveJoint);
@@ -219,8 +219,8 @@ pub(crate) fn decode(entry: &Entry) -> Result<ConfEntry, CodecError> {
     })
 }
 
-/// What a log entry does to the membership, for those who follow the log from outside: none if it is another entry or
-/// does not decode, `Some(None)` if it ends a joint state.
+/// The membership change in a log entry, for external log readers. `None` for other or undecodable entries;
+/// `Some(None)` if it leaves joint consensus.
 pub fn membership_change(entry: &Entry) -> Option<Option<Change>> {
     if entry::is_normal(entry) {
         return None;

@@ -1,4 +1,4 @@
-//! Bytes of log entries and messages, for the durable log and the wire: protocol buffers, bounded in size.
+//! Size-limited protobuf encoding of log entries and messages, for the WAL and the wire.
 
 use crate::error::CodecError;
 use prost::Message as _;
@@ -10,23 +10,23 @@ pub const MAX_ENTRY_BYTES: usize = 2 << 20;
 /// The largest message: one batch of entries fills at most 1 MiB, unless a single entry is larger than that.
 pub const MAX_MESSAGE_BYTES: usize = 4 << 20;
 
-/// The bytes of an entry.
+/// Encodes a log entry.
 pub fn encode_entry(entry: &Entry) -> Vec<u8> {
     entry.encode_to_vec()
 }
 
-/// An entry from its bytes.
+/// Decodes a log entry.
 pub fn decode_entry(bytes: &[u8]) -> Result<Entry, CodecError> {
     check_size(bytes, MAX_ENTRY_BYTES)?;
     Entry::decode(bytes).map_err(CodecError::Malformed)
 }
 
-/// The bytes of a message.
+/// Encodes a Raft message.
 pub fn encode_message(message: &Message) -> Vec<u8> {
     message.encode_to_vec()
 }
 
-/// A message from its bytes. It is well-formed then, not trustworthy: the replica checks it before use.
+/// Decodes a Raft message. The result is well-formed but untrusted; the replica validates it before use.
 pub fn decode_message(bytes: &[u8]) -> Result<Message, CodecError> {
     check_size(bytes, MAX_MESSAGE_BYTES)?;
     Message::decode(bytes).map_err(CodecError::Malformed)

@@ -1,22 +1,23 @@
-//! When to take a snapshot and how much of the log to keep behind it.
+//! When to take a snapshot, and how much of the log to retain afterwards.
 
 use crate::config::Limits;
 
-/// A smaller keyspace does not delay a snapshot.
+/// Snapshots of a keyspace up to this size are never deferred.
 const SMALL_STATE_BYTES: u64 = 1 << 20;
 
-/// Where the entries since the last snapshot take room.
+/// Where the entries since the last snapshot are stored.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum LogStorage {
-    /// In the files and in memory, where other members may need them.
+    /// On disk and in memory, because other members may need them.
     Memory,
-    /// On the disk alone.
+    /// On disk only.
     Files,
 }
 
 impl LogStorage {
-    /// A snapshot is written whole. So that of a large keyspace of v3 waits until the entries weigh this much, and the disk writes
-    /// a few times what clients do, not thousands of times. A small entry weighs about twice what it takes in the files.
+    /// Entry bytes required before a large v3 keyspace is snapshotted. Snapshots are written in full, so this
+    /// keeps write amplification to a small factor instead of thousands. A small entry counts as about twice
+    /// its on-disk size.
     pub(crate) fn snapshot_threshold(self, state_bytes: u64) -> u64 {
         match self {
             _ if state_bytes <= SMALL_STATE_BYTES => 0,
@@ -26,17 +27,17 @@ impl LogStorage {
     }
 }
 
-/// The snapshots of one replica: never two at a time.
+/// Decides when a replica takes a snapshot. Only one runs at a time.
 pub(crate) struct SnapshotScheduler {
     entry_interval: u64,
     max_bytes: u64,
-    /// The index of the newest one, durable or given up.
+    /// Index of the latest snapshot, whether saved or failed.
     last: u64,
-    /// Bytes applied since the last one was begun.
+    /// Bytes applied since the last snapshot started.
     bytes: u64,
     /// Bytes applied since the member started.
     pub(crate) total_bytes: u64,
-    /// The one being written.
+    /// Index of the snapshot being written.
     writing: Option<u64>,
 }
 
@@ -52,7 +53,7 @@ impl SnapshotScheduler {
         }
     }
 
-    /// An entry of this size was applied.
+    /// Records the size of an applied entry.
     pub(crate) fn record_applied(&mut self, bytes: u64) {
         self.bytes += bytes;
         self.total_bytes += bytes;
@@ -62,8 +63,8 @@ impl SnapshotScheduler {
         self.writing.map_or(0, |_| self.bytes)
     }
 
-    /// Whether to take one at this applied index, after many entries that are [`LogStorage::snapshot_threshold`] it or after many bytes; it counts as
-    /// begun then.
+    /// Starts a snapshot at `applied` if one is due: after enough entries totaling at least `min_bytes`, or
+    /// once the log exceeds its byte limit.
     pub(crate) fn start_if_due(&mut self, applied: u64, min_bytes: u64) -> bool {
         let many = applied >= self.last.saturating_add(self.entry_interval) && self.bytes >= min_bytes;
         let large = applied > self.last && self.bytes > self.max_bytes;
@@ -75,7 +76,7 @@ impl SnapshotScheduler {
         due
     }
 
-    /// The one being written is done with, well or not. False if it is not the one that was begun.
+    /// Records that the snapshot in progress succeeded or failed. Returns false if `index` does not match it.
     pub(crate) fn finish(&mut self, index: u64) -> bool {
         let expected = self.writing.take_if(|writing| *writing == index).is_some();
         if expected {
@@ -84,18 +85,18 @@ impl SnapshotScheduler {
         expected
     }
 
-    /// This member's state jumped to a snapshot that is durable already.
+    /// Records that an already durable snapshot was installed.
     pub(crate) fn record_installed(&mut self, index: u64) {
         self.last = self.last.max(index);
     }
 }
 
-/// The last log index that may go in a cluster of several once a snapshot at `snapshot` is durable. Everyone keeps `catch_up`
-/// entries for a member that comes back; a leader keeps all that its slowest follower lacks, be it as much as came while an
-/// snapshot was on its way to it. What lies before `affordable` goes in any case.
+/// The last index to compact in a multi-member cluster once the snapshot at `snapshot` is durable. Members
+/// retain `catch_up` entries for returning peers; a leader retains all that its slowest follower lacks,
+/// including entries appended during a snapshot transfer. Entries up to `min_index` are always compacted.
 pub(crate) fn compaction_index(snapshot: u64, slowest: Option<u64>, min_index: u64, catch_up: u64) -> u64 {
     let wanted = match slowest {
-        // Half of the spare entries are kept even if all are up to date: who restarts now lacks what follows.
+        // Retain half of the catch-up entries even if all followers are current, in case one restarts now.
         Some(matched) => matched.min(snapshot.saturating_sub(catch_up / 2)),
         None => snapshot.saturating_sub(catch_up),
     };
@@ -154,7 +155,7 @@ mod tests {
         snapshots.record_applied(101 << 20);
         assert!(
             snapshots.start_if_due(1_001, 2 << 30),
-            "the log has its own bound"
+            "the log size limit still applies"
         );
     }
 

@@ -1,50 +1,51 @@
-//! What a replica starts from: who it is, its limits, and what the disk held.
+//! A replica's startup inputs: its identity, its limits and the state recovered from disk.
 
 use crate::effect::SnapshotMeta;
 use crate::input::Millis;
 use berth_store::Store;
 use raft::eraftpb::{Entry, HardState};
 
-/// Who a replica is.
+/// A replica's identity and configuration.
 #[derive(Clone, Debug)]
 pub struct ReplicaConfig {
-    /// This member; not 0, and one of the voters if there are any. An id is used once in the life of a cluster, and never with
-    /// a data directory that has lost what it held.
+    /// This member's ID: nonzero, and one of `voters` unless that is empty. An ID is never reused in a
+    /// cluster, nor used with a data directory that has lost its data.
     pub id: u64,
-    /// The members of a cluster that starts from nothing; empty for a member that is added later, at each of its starts: it
-    /// learns the membership from the leader. Until it has, its driver asks the others whether it was removed meanwhile. Once a snapshot exists its mark counts instead.
+    /// The initial voters when bootstrapping a cluster. Always empty for a member that is added later: it
+    /// learns the membership from the leader, and until then its driver asks the peers whether it has been
+    /// removed. Once a snapshot exists, the snapshot's membership takes precedence.
     pub voters: Vec<u64>,
-    /// A number that no earlier life of this member had (random in the node, drawn from the seed in the simulator):
-    /// it keeps answers to an earlier life from being taken for answers to this one.
+    /// Unique to each start of this member (random in the node, derived from the seed in the simulator), so
+    /// that responses to requests from before a restart are not mistaken for current ones.
     pub incarnation: u64,
-    /// Spreads the election time-outs; the same seed gives the same time-outs.
+    /// Seed for the randomized election timeouts; the same seed gives the same timeouts.
     pub seed: u64,
-    /// Bounds.
+    /// Timeouts and size limits.
     pub limits: Limits,
 }
 
-/// The bounds of a replica. The defaults suit production; the simulator makes some of them smaller.
+/// A replica's limits. The defaults suit production; the simulator lowers some of them.
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// Time between two `Tick` inputs.
+    /// Interval between `Tick` inputs.
     pub tick_ms: Millis,
-    /// Ticks between two heartbeats of a leader.
+    /// The leader's heartbeat interval in ticks.
     pub heartbeat_ticks: usize,
-    /// The shortest election time-out in ticks; the longest is twice that.
+    /// Minimum election timeout in ticks; the maximum is twice that.
     pub election_ticks: usize,
     /// Entries applied between two snapshots.
     pub snapshot_count: u64,
-    /// Entries kept behind a snapshot so that a member that comes back need not be sent a snapshot.
+    /// Entries retained before the snapshot index, so that a returning member can catch up without a snapshot.
     pub catch_up_entries: u64,
-    /// Bytes of entries that the log may hold for a member that lags, and applied between two snapshots. Sent one, a member
-    /// catches up if no more are written meanwhile.
+    /// Maximum bytes of log entries retained for a lagging member, and applied between two snapshots. A
+    /// member that is sent a snapshot catches up if at most this much is written during the transfer.
     pub log_bytes: u64,
-    /// Proposals without an answer; more are refused with [`crate::ReplyError::Overloaded`].
+    /// Maximum pending proposals; more are rejected with [`crate::ReplyError::Overloaded`].
     pub max_pending: usize,
-    /// Quorum reads without an answer; more are refused with [`crate::ReplyError::Overloaded`].
+    /// Maximum pending quorum reads; more are rejected with [`crate::ReplyError::Overloaded`].
     pub max_reads: usize,
-    /// After this time without an answer a request gets [`crate::ReplyError::TimedOut`]
-    /// (etcd v2: 5 s plus two election time-outs).
+    /// A request still pending after this time fails with [`crate::ReplyError::TimedOut`] (etcd v2: 5 s plus
+    /// two election timeouts).
     pub request_timeout_ms: Millis,
     /// How much of the leader's log a learner must have to become a voter, in percent.
     pub promotion_percent: u64,
@@ -67,13 +68,13 @@ impl Default for Limits {
     }
 }
 
-/// What the disk held. All default for a member that starts from nothing.
+/// State recovered from disk. All defaults for a new member.
 #[derive(Debug, Default)]
 pub struct Recovered {
     /// The last durable term, vote and commit. A commit below the snapshot's index is raised to it.
     pub hard_state: HardState,
     /// The newest durable snapshot.
     pub snapshot: Option<(SnapshotMeta, Store)>,
-    /// The durable entries, contiguous. Those the snapshot contains are dropped.
+    /// The durable entries, contiguous. Entries covered by the snapshot are dropped.
     pub entries: Vec<Entry>,
 }

@@ -1,4 +1,4 @@
-//! Everything a replica asks its driver to do.
+//! Effects: the actions that a replica asks its driver to perform.
 
 use crate::error::{ChangeError, FatalError, ReplyError};
 use crate::input::{Millis, RequestId};
@@ -8,177 +8,180 @@ use raft::StateRole;
 use raft::eraftpb::{Entry, HardState, Message};
 use std::sync::Arc;
 
-/// One thing to do. Effects are carried out in the order in which they are returned; a `Persist` may run in the
-/// background as long as `Persist`s keep their order among each other.
+/// An action for the driver. Effects are executed in the order returned; `Persist`s may run in the background
+/// as long as they stay in order relative to each other.
 #[derive(Debug)]
 pub enum Effect {
-    /// Write to the durable log; then send [`Persist::send_after`]; then give [`crate::Input::Persisted`].
+    /// Write to the WAL, then send [`Persist::send_after`], then report [`crate::Input::Persisted`].
     Persist(Persist),
-    /// Send to `message.to`, as soon as possible; it waits for no disk. It may be lost, doubled or overtaken.
+    /// Send to `message.to` immediately, without waiting for the disk. The message may be lost, duplicated or
+    /// reordered.
     Send(Message),
-    /// Send this `MsgSnapshot` together with the snapshot; then give [`crate::Input::SnapshotSent`].
+    /// Send this `MsgSnapshot` together with the snapshot, then report [`crate::Input::SnapshotSent`].
     SendSnapshot {
-        /// The message, without data.
+        /// The Raft message, without the snapshot data.
         message: Message,
-        /// The index of the snapshot, for the report.
+        /// The snapshot's index, to be passed back in `SnapshotSent`.
         index: u64,
-        /// The snapshot it stands for; encoding it may take its time.
+        /// The store state to send; encoding it may be slow.
         store: Box<Store>,
     },
-    /// The answer to an [`crate::Input::Propose`]; exactly one for each.
+    /// The reply to an [`crate::Input::Propose`]; exactly one per proposal.
     Reply(Reply),
     /// The quorum read may now be served from [`crate::Replica::view`] (the view after this batch of effects).
     ReadReady {
-        /// Of the [`crate::Input::QuorumRead`].
+        /// The ID of the [`crate::Input::QuorumRead`].
         id: RequestId,
     },
-    /// The same for a read of a lease. If the view has the lease, it was renewed as asked.
+    /// Like `ReadReady`, for a lease read. If the lease exists in the view, any requested renewal succeeded.
     LeaseReady {
-        /// Of the [`crate::Input::LeaseRead`].
+        /// The ID of the [`crate::Input::LeaseRead`].
         id: RequestId,
-        /// How long it lives at least; more than its time to live if it is newer than the question.
+        /// Minimum remaining TTL; exceeds the granted TTL if the lease was created after the query.
         left_ms: Millis,
     },
-    /// The keys of v3 just before a compaction. Watches that are up to date read it before the state after this batch, and then
-    /// the driver drops it where that delays nobody.
+    /// The v3 keyspace just before a compaction. Synced watches read it before the state that follows this
+    /// batch; the driver then drops it off the hot path.
     PreCompactionKeyspace(Arc<Keyspace>),
     /// The quorum read could not be confirmed in time.
     ReadFailed {
-        /// Of the [`crate::Input::QuorumRead`].
+        /// The ID of the [`crate::Input::QuorumRead`].
         id: RequestId,
-        /// Why.
+        /// The cause of the failure.
         error: ReplyError,
     },
-    /// The watch is open. Events it finds in the history follow as `Notify`, in this same batch.
+    /// The watch is open. Matching events from the history follow as `Notify` in the same batch.
     WatchOpened {
-        /// Of the [`crate::Input::Watch`].
+        /// The ID of the [`crate::Input::Watch`].
         watch: WatchId,
-        /// The store's index at this moment (the `X-Etcd-Index` of the answer).
+        /// The current store index (the response's `X-Etcd-Index`).
         index: u64,
-        /// The Raft index applied so far and the term (`X-Raft-Index`, `X-Raft-Term`).
+        /// The applied Raft index (`X-Raft-Index`).
         applied: u64,
-        /// The current term.
+        /// The current term (`X-Raft-Term`).
         term: u64,
     },
     /// An event for a watch.
     Notify {
-        /// Whose.
+        /// The watch to notify.
         watch: WatchId,
-        /// What happened.
+        /// The event to deliver.
         event: Arc<Event>,
-        /// The watch is closed with this event (it was not a stream).
+        /// Whether this event closes the watch (it is not a streaming watch).
         last: bool,
     },
-    /// The watch asked for events that are no longer in the history; it is closed (error 401).
-    /// This can also befall an open watch, when this member jumped ahead by a snapshot.
+    /// The watch requested events that are no longer in the history and is closed (error 401). This can also
+    /// happen to an open watch when this member installs a snapshot.
     WatchCleared {
-        /// Whose.
+        /// The closed watch.
         watch: WatchId,
         /// The oldest index of the history.
         oldest: u64,
-        /// The index that was asked for.
+        /// The requested index.
         requested: u64,
-        /// The store's index at this moment.
+        /// The current store index.
         index: u64,
     },
-    /// Write this snapshot to disk in the background; then give [`crate::Input::SnapshotSaved`] or `SnapshotFailed`.
-    /// Never more than one at a time.
+    /// Write this snapshot to disk in the background, then report [`crate::Input::SnapshotSaved`] or
+    /// `SnapshotFailed`. At most one is in progress.
     TakeSnapshot {
-        /// Where in the log the snapshot stands.
+        /// The snapshot's log position and membership.
         meta: SnapshotMeta,
         /// A cheap clone of the state.
         store: Box<Store>,
     },
     /// The log up to and including this index is no longer needed by the replica (the driver may keep it longer).
     Compact {
-        /// The last index that may go.
+        /// The last index that may be discarded.
         through: u64,
     },
-    /// This member is now led by that one (0: nobody). Given on each change.
+    /// The leader changed (0: no leader). Emitted on every change.
     LeaderChanged {
         /// The leader's id, 0 if unknown.
         leader: u64,
         /// The current term.
         term: u64,
     },
-    /// The answer to an [`crate::Input::ChangeMembers`]; exactly one for each.
+    /// The reply to an [`crate::Input::ChangeMembers`]; exactly one per request.
     ChangeReply(ChangeReply),
-    /// The membership is another now: [`crate::Replica::membership`] tells it.
+    /// The membership changed; read it from [`crate::Replica::membership`].
     MembershipChanged,
-    /// That member has left the cluster and does not know it: the driver tells it, so that it gets
-    /// [`crate::Input::Removed`]. It may get lost; it is repeated. Only a leader says so, of a member that sent it a
-    /// message: one that knows no present leader has to be helped by its driver, which knows other members' addresses.
+    /// Notify a removed member of its removal, so that it receives [`crate::Input::Removed`]. The
+    /// notification may be lost and is repeated. Only a leader emits this, in response to a message from that
+    /// member. A removed member that knows no current leader relies on its driver, which has the other
+    /// members' addresses.
     NotifyRemoved {
-        /// The member.
+        /// The removed member.
         to: u64,
     },
-    /// This member has left the cluster for ever and is no longer needed by the others. The replica takes no further input:
-    /// the driver says why and ends the process.
+    /// This member was permanently removed and its peers no longer need it. The replica accepts no further
+    /// input: the driver logs the reason and exits.
     Removed,
-    /// The replica cannot go on and takes no further input: the driver logs the reason and ends the process.
+    /// Unrecoverable error. The replica accepts no further input: the driver logs the reason and exits.
     Fatal(FatalError),
 }
 
-/// One write to the durable log: one fsync covers all of it.
+/// One WAL write, covered by a single fsync.
 #[derive(Debug)]
 pub struct Persist {
-    /// Rises by at least one with each `Persist`.
+    /// Sequence number; strictly increasing across `Persist`s.
     pub number: u64,
-    /// A received snapshot: made durable first (snapshot and mark); all entries written before are then void, those behind its
-    /// mark too, for they belonged to another log.
+    /// A received snapshot, persisted first (data and metadata). It invalidates all previously written
+    /// entries, including those after its index, because they belong to a divergent log.
     pub snapshot: Option<(SnapshotMeta, Box<Store>)>,
-    /// Contiguous entries; they replace every entry with an index from the first of them on.
+    /// Contiguous entries; they overwrite the log from the first entry's index on.
     pub entries: Vec<Entry>,
     /// The newest term, vote and commit, if they changed.
     pub hard_state: Option<HardState>,
-    /// `false`: only the order has to be kept, the write need not reach the disk before `Persisted` is given.
+    /// If `false`, only ordering matters: `Persisted` may be reported before the write reaches the disk.
     pub must_sync: bool,
-    /// Messages that promise what this write makes true: sent only when it is on disk.
+    /// Messages that depend on this write; send them only after it is durable.
     pub send_after: Vec<Message>,
 }
 
-/// The one answer to a proposal.
+/// The reply to a proposal.
 #[derive(Debug)]
 pub struct Reply {
-    /// Of the [`crate::Input::Propose`].
+    /// The ID of the [`crate::Input::Propose`].
     pub id: RequestId,
-    /// What became of it. `Err(ReplyError::Store(_))` was applied and refused by the keyspace.
+    /// The result. `Err(ReplyError::Store(_))` means the entry was applied but the keyspace rejected the command.
     pub outcome: Result<Applied, ReplyError>,
-    /// The store's index when the answer was made.
+    /// The store index at the time of the reply.
     pub index: u64,
-    /// The Raft index applied when the answer was made.
+    /// The applied Raft index at the time of the reply.
     pub applied: u64,
     /// The current term.
     pub term: u64,
 }
 
-/// The one answer to a membership change.
+/// The reply to a membership change.
 #[derive(Debug)]
 pub struct ChangeReply {
-    /// Of the [`crate::Input::ChangeMembers`].
+    /// The ID of the [`crate::Input::ChangeMembers`].
     pub id: RequestId,
-    /// Whether it was made. A replacement is made when both sets of voters count; the state with one follows by itself.
+    /// Whether the change was applied. A replacement succeeds on entering joint consensus, which is then left
+    /// automatically.
     pub outcome: Result<(), ChangeError>,
 }
 
-/// A position in the log that a snapshot of the state stands for.
+/// Snapshot metadata: the log position and membership of a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotMeta {
     /// The last entry the snapshot contains.
     pub index: u64,
-    /// That entry's term.
+    /// The term of the snapshot's last entry.
     pub term: u64,
-    /// The voting members at that index.
+    /// The voters at the snapshot's index.
     pub voters: Vec<u64>,
-    /// The whole membership at that index. Empty in the marks of earlier versions: then the voters are all there is.
+    /// The full membership at the snapshot's index. Empty in snapshots from older versions, which record only `voters`.
     pub membership: Membership,
-    /// The highest [`berth_store::Kind::level`] that was committed up to that index: all members know it. 0 in the marks of
-    /// earlier versions.
+    /// The highest [`berth_store::Kind::level`] committed up to the snapshot's index; all members support it.
+    /// 0 in snapshots from older versions.
     pub level: u16,
 }
 
 impl SnapshotMeta {
-    /// The membership, of an earlier version's mark too.
+    /// The membership, falling back to `voters` for snapshots from older versions.
     pub(crate) fn effective_membership(&self) -> Membership {
         if self.membership.is_empty() {
             Membership::bootstrap(&self.voters)
@@ -188,32 +191,33 @@ impl SnapshotMeta {
     }
 }
 
-/// A look at the replica from outside.
+/// The replica's Raft status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// This member.
+    /// This member's ID.
     pub id: u64,
-    /// The leader it follows, 0 if unknown; its own id if it leads.
+    /// The current leader's ID (possibly this member's), or 0 if unknown.
     pub leader: u64,
-    /// What it is.
+    /// The Raft role.
     pub role: StateRole,
-    /// Its term.
+    /// The current term.
     pub term: u64,
-    /// The commit index it knows of.
+    /// The highest known commit index.
     pub commit: u64,
-    /// The last entry its state contains.
+    /// The applied index.
     pub applied: u64,
-    /// The last entry of its log, durable or not.
+    /// The last log index, durable or not.
     pub last: u64,
-    /// Whether a leader is known and, if it is this member, its own first entry is applied: writes and reads may begin.
+    /// Whether reads and writes can be served: a leader is known and, if it is this member, it has applied
+    /// the first entry of its term.
     pub ready: bool,
-    /// Whether it is the only voter: its state then contains every write that was ever answered, and no other member can
-    /// have taken one.
+    /// Whether this member is the only voter. Its state then contains every acknowledged write, and no other
+    /// member can have accepted one.
     pub sole_voter: bool,
 }
 
 impl Status {
-    /// Whether a read of the applied state is linearizable without a word to anybody.
+    /// Whether reading the applied state is linearizable without contacting any peer.
     pub fn can_read_locally(&self) -> bool {
         self.sole_voter && self.ready && self.role == StateRole::Leader
     }

@@ -1,6 +1,6 @@
-//! Election time-outs: spread over the members, and the same each time a seed is run.
+//! Election timeouts: randomized across members, deterministic for a given seed.
 
-/// The time-out in ticks, within `[shortest, 2 * shortest)`, as a pure function of who waits and in which term.
+/// The election timeout in ticks, within `[min_ticks, 2 * min_ticks)`; a pure function of seed, member ID and term.
 pub(crate) fn timeout_ticks(seed: u64, id: u64, term: u64, min_ticks: usize) -> usize {
     let mut mixed = seed;
     for part in [id, term] {
@@ -10,8 +10,8 @@ pub(crate) fn timeout_ticks(seed: u64, id: u64, term: u64, min_ticks: usize) -> 
     min_ticks + usize::try_from(mixed % span).unwrap_or(0)
 }
 
-/// The place of a member, counted from 0, in the order in which the voters of a leader that is gone stand for election: the same
-/// on all of them, and another in each term. `None` if it has no vote.
+/// A member's 0-based rank in the order in which voters campaign after the leader's process has died. All
+/// voters compute the same order, which varies by term. `None` for a non-voter.
 pub(crate) fn campaign_rank(id: u64, term: u64, voters: &[u64]) -> Option<u64> {
     let rank = |id: u64| (mix(id ^ mix(term)), id);
     let earlier = voters.iter().filter(|voter| rank(**voter) < rank(id));
@@ -49,7 +49,7 @@ mod tests {
             (5..45).contains(&firsts.count()),
             "the first is not always the same"
         );
-        assert_eq!(campaign_rank(8, 1, &voters), None, "it has no vote");
+        assert_eq!(campaign_rank(8, 1, &voters), None, "a non-voter has no rank");
     }
 
     #[test]

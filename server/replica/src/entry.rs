@@ -1,4 +1,4 @@
-//! What one log entry holds: a command, and the origin by which the member that took the request recognises it.
+//! Log entry encoding: a command, plus an origin that lets the proposing member match the entry to its request.
 
 use crate::error::CodecError;
 use berth_store::Command;
@@ -7,7 +7,7 @@ use raft::eraftpb::{Entry, EntryType};
 
 pub(crate) const ORIGIN_BYTES: usize = 16;
 
-/// Who took a request: a life of a member, and a number that this life uses once.
+/// Identifies a request: the proposing member's incarnation and a sequence number unique within it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Origin {
     pub(crate) incarnation: u64,
@@ -38,9 +38,9 @@ fn big_endian(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte))
 }
 
-/// An entry to propose. Raft gives it its term and index.
+/// Encodes an entry to propose. Raft assigns its term and index.
 pub(crate) fn encode(origin: Origin, command: &Command) -> Entry {
-    // Both in one allocation without spare capacity: the log keeps it.
+    // Command and origin share one exact-size allocation, because the log retains it.
     let mut data = Bytes::from([command.encode().as_slice(), &origin.encode()].concat());
     Entry {
         context: data.split_off(data.len() - ORIGIN_BYTES),
@@ -49,19 +49,19 @@ pub(crate) fn encode(origin: Origin, command: &Command) -> Entry {
     }
 }
 
-/// The parts of an entry made by [`encode`].
+/// Decodes an entry created by [`encode`].
 pub(crate) fn decode(entry: &Entry) -> Result<(Origin, Command), CodecError> {
     let origin = Origin::decode(&entry.context)?;
     let command = Command::decode(&entry.data).map_err(CodecError::Command)?;
     Ok((origin, command))
 }
 
-/// The empty entry with which each leader begins its term.
+/// Whether this is the empty entry that a leader appends at the start of its term.
 pub(crate) fn is_term_start(entry: &Entry) -> bool {
     is_normal(entry) && entry.data.is_empty()
 }
 
-/// Anything but a membership change.
+/// Whether this is a normal entry, not a membership change.
 pub(crate) fn is_normal(entry: &Entry) -> bool {
     entry.entry_type == EntryType::EntryNormal as i32
 }

@@ -1,20 +1,20 @@
-//! What can go wrong at the replica's boundary.
+//! Errors returned by the replica.
 
 use berth_store::StoreError;
 
-/// A replica could not be made from what the disk held.
+/// The replica could not be created from the recovered state.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplicaError {
-    /// The configuration does not name this member.
+    /// This member is not in the configured membership.
     #[error("member {id:x} is not one of the voters")]
     NotAVoter {
         /// The member.
         id: u64,
     },
-    /// There is a hole between the snapshot and the log, or within the log.
+    /// There is a gap between the snapshot and the log, or within the log.
     #[error("log entry {found} follows {after}: entries are missing in between")]
     Gap {
-        /// The last index before the hole.
+        /// The last index before the gap.
         after: u64,
         /// The index found instead of the next one.
         found: u64,
@@ -27,182 +27,183 @@ pub enum ReplicaError {
         /// The last entry found.
         last: u64,
     },
-    /// A limit makes no sense to Raft.
+    /// Raft rejected a configured limit.
     #[error("raft refused the configuration")]
     Raft(#[source] raft::Error),
 }
 
-/// Why a request got no result.
+/// Why a request failed.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum ReplyError {
-    /// Applied, and refused by the keyspace: certainly without effect.
+    /// The entry was applied but the keyspace rejected the command; it had no effect.
     #[error("{0}")]
     Store(StoreError),
-    /// No leader is known: certainly not applied.
+    /// No leader is known; definitely not applied.
     #[error("no leader")]
     NoLeader,
-    /// Too many requests wait for an answer already: certainly not applied.
+    /// Too many pending requests; definitely not applied.
     #[error("too many requests")]
     Overloaded,
-    /// Raft refused to take it (leadership is being handed over, or too much is uncommitted): certainly not applied.
+    /// Raft dropped the proposal (leadership transfer in progress, or too many uncommitted bytes); definitely
+    /// not applied.
     #[error("proposal dropped")]
     Dropped,
-    /// Another leader's entry took its place in the log: certainly not applied.
+    /// Another leader's entry overwrote the proposal; definitely not applied.
     #[error("leader changed before the write was committed")]
     Superseded,
-    /// No answer in time: it may have been applied, or may yet be.
+    /// The request timed out; it may have been applied, or may be applied later.
     #[error("request timed out")]
     TimedOut,
-    /// This member jumped over the entry by a snapshot: it may have been applied.
+    /// This member skipped the entry by installing a snapshot; it may have been applied.
     #[error("outcome unknown, this member caught up by a snapshot")]
     Unknown,
-    /// The encoded command exceeds the size of an entry: certainly not applied.
+    /// The encoded command exceeds the entry size limit; definitely not applied.
     #[error("request is too large")]
     TooLarge,
 }
 
-/// Why a change of the membership was not made.
+/// Why a membership change failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
-    /// Only the leader changes the membership: certainly not made here, to be asked of that member (0: nobody is known).
+    /// Only the leader can change the membership. Not applied; retry on `leader` (0 if unknown).
     #[error("not the leader, which is {leader:x}")]
     NotLeader {
         /// The leader's id.
         leader: u64,
     },
-    /// This leader has not yet committed an entry of its own: certainly not made.
+    /// The leader has not yet committed an entry in its term; not applied.
     #[error("the leader is not ready")]
     NotReady,
-    /// Another change is under way: certainly not made.
+    /// Another membership change is in progress; not applied.
     #[error("another membership change is in progress")]
     InProgress,
-    /// Certainly not made.
+    /// No member has this ID; not applied.
     #[error("no such member: {id:x}")]
     Unknown {
-        /// The id.
+        /// The member ID.
         id: u64,
     },
-    /// Ids are never used again: certainly not made.
+    /// The ID belongs to a removed member and cannot be reused; not applied.
     #[error("member permanently removed: {id:x}")]
     Removed {
-        /// The id.
+        /// The member ID.
         id: u64,
     },
-    /// Certainly not made.
+    /// The member already exists; not applied.
     #[error("member already there: {id:x}")]
     Exists {
-        /// The id.
+        /// The member ID.
         id: u64,
     },
-    /// Certainly not made.
+    /// Another member uses this peer URL; not applied.
     #[error("peer URL {url} exists")]
     PeerUrlExists {
-        /// The URL, of another member.
+        /// The conflicting URL.
         url: String,
     },
-    /// Certainly not made.
+    /// The member is not a learner; not applied.
     #[error("member {id:x} is not a learner")]
     NotALearner {
-        /// The id.
+        /// The member ID.
         id: u64,
     },
-    /// Certainly not made.
+    /// The member is not a voter; not applied.
     #[error("member {id:x} is not a voter")]
     NotAVoter {
-        /// The id.
+        /// The member ID.
         id: u64,
     },
-    /// A learner lacks too much of the log, or is not heard of: certainly not made.
+    /// The learner lags too far behind or is unresponsive; not applied.
     #[error("member {id:x} has not caught up: it has {matched} of at least {needed} entries, or is silent")]
     NotCaughtUp {
         /// The learner.
         id: u64,
-        /// The last entry it is known to have.
+        /// The learner's match index.
         matched: u64,
-        /// The last entry it must have.
+        /// The required match index.
         needed: u64,
     },
-    /// Too few members are up for a majority before or after the change: certainly not made.
+    /// Too few members are up for a quorum before or after the change; not applied.
     #[error("only {up} of {needed} members of a quorum are up")]
     QuorumAtRisk {
-        /// Members that were heard of.
+        /// Number of recently active members.
         up: usize,
-        /// Members of a majority.
+        /// The quorum size.
         needed: usize,
     },
-    /// Certainly not made.
+    /// The last voter cannot be removed; not applied.
     #[error("member {id:x} is the last voter")]
     LastVoter {
-        /// The id.
+        /// The member ID.
         id: u64,
     },
-    /// Certainly not made.
+    /// The cluster is at its member limit; not applied.
     #[error("the cluster has {limit} members already")]
     TooMany {
-        /// The most there can be.
+        /// The maximum number of members.
         limit: usize,
     },
-    /// A name or URL is too long, or there are too many URLs: certainly not made.
+    /// A name or URL is too long, or there are too many URLs; not applied.
     #[error("the name or the URLs of member {id:x} are too long")]
     TooLarge {
-        /// The id.
+        /// The member ID.
         id: u64,
     },
-    /// Raft refused to take it: certainly not made.
+    /// Raft dropped the proposal; not applied.
     #[error("membership change dropped")]
     Dropped,
-    /// Another leader's entry took its place in the log: certainly not made.
+    /// Another leader's entry overwrote the proposal; not applied.
     #[error("leader changed before the membership change was committed")]
     Superseded,
-    /// No answer in time: it may have been made, or may yet be.
+    /// The change timed out; it may have been applied, or may be applied later.
     #[error("membership change timed out")]
     TimedOut,
-    /// This member jumped over the entry by a snapshot: it may have been made.
+    /// This member skipped the entry by installing a snapshot; the change may have been applied.
     #[error("outcome unknown, this member caught up by a snapshot")]
     OutcomeUnknown,
 }
 
-/// Why a replica cannot go on.
+/// An unrecoverable replica error.
 #[derive(Debug, thiserror::Error)]
 pub enum FatalError {
-    /// A committed entry does not decode: written by a newer version, or damaged.
+    /// A committed entry cannot be decoded: it is corrupt or was written by a newer version.
     #[error("committed entry {index} does not decode")]
     Entry {
-        /// Its index.
+        /// The entry's index.
         index: u64,
-        /// What is wrong with it.
+        /// The decoding error.
         #[source]
         source: CodecError,
     },
-    /// A committed membership change that Raft does not take.
-    #[error("committed entry {index} is an impossible change of the membership")]
+    /// Raft rejected a committed membership change.
+    #[error("committed entry {index} is an invalid membership change")]
     Membership {
-        /// Its index.
+        /// The entry's index.
         index: u64,
-        /// Raft's reason.
+        /// The error from Raft.
         #[source]
         source: raft::Error,
     },
-    /// Raft reported an error that no input may cause.
+    /// Raft returned an error that no input should be able to cause.
     #[error("raft failed")]
     Raft(#[source] raft::Error),
-    /// Raft installed a snapshot whose state was never handed in.
+    /// Raft installed a snapshot whose data was never provided.
     #[error("snapshot at {index} has no state")]
     MissingState {
-        /// Its index.
+        /// The snapshot's index.
         index: u64,
     },
 }
 
-/// Bytes that are not what they should be.
+/// A decoding error.
 #[derive(Debug, thiserror::Error)]
 pub enum CodecError {
     /// Larger than the limit.
     #[error("{bytes} bytes exceed the limit of {limit}")]
     TooLarge {
-        /// Size found.
+        /// The actual size.
         bytes: usize,
-        /// Size allowed.
+        /// The maximum size.
         limit: usize,
     },
     /// Not a protocol buffer of the expected type.
@@ -211,13 +212,13 @@ pub enum CodecError {
     /// The request's origin is not 16 bytes.
     #[error("origin has {bytes} bytes")]
     Origin {
-        /// Size found.
+        /// The actual size.
         bytes: usize,
     },
-    /// Not the bytes of a membership, or of a change of it.
+    /// Invalid encoding of a membership or membership change.
     #[error("membership does not decode")]
     Membership,
-    /// The command within does not decode.
+    /// The entry's command cannot be decoded.
     #[error("command does not decode")]
     Command(#[source] berth_store::CodecError),
 }

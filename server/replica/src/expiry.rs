@@ -1,16 +1,18 @@
-//! Cluster time: the replicated counter that leases run on, and when to propose that it moves.
+//! Cluster time, the replicated clock that drives TTL expiry, and when to propose advancing it.
 //!
-//! A leader carries the replicated value on with its own monotonic clock. A new leader starts from the value it has applied,
-//! and adds the time for which it heard its predecessor after that. So an election lengthens a lease by its own duration, and
-//! nothing can shorten one. While nobody can renew a lease, no time passes.
+//! The leader extrapolates the replicated value with its monotonic clock. A new leader starts from the last
+//! applied value and adds the time for which it kept hearing from the previous leader. So an election extends
+//! a lease by the election's duration, and nothing can shorten a lease. The clock is paused while renewals
+//! are impossible.
 
 use crate::input::Millis;
 
-/// The ticks since the last applied command in which a follower had a leader. Ticks, since a follower's clock may leap.
+/// Counts the ticks since the last applied command during which a follower had a leader. Uses ticks because a
+/// follower's clock may jump.
 #[derive(Default)]
 pub(crate) struct TicksWithLeader {
     confirmed: u64,
-    /// Those since the leader's last message.
+    /// Ticks since the leader's last message.
     unconfirmed: u64,
 }
 
@@ -19,7 +21,7 @@ impl TicksWithLeader {
         self.unconfirmed += 1;
     }
 
-    /// A leader spoke. A silence of `election_ticks` or more was a time without one.
+    /// Records a message from the leader. A gap of `election_ticks` or more counts as leaderless time.
     pub(crate) fn on_leader_message(&mut self, election_ticks: u64) {
         let unconfirmed = std::mem::take(&mut self.unconfirmed);
         if unconfirmed < election_ticks {
@@ -27,7 +29,7 @@ impl TicksWithLeader {
         }
     }
 
-    /// The time that has passed for certain: the first tick may have followed the command at once.
+    /// A lower bound on the elapsed time: the first tick may have come right after the command.
     pub(crate) fn millis(&self, tick_ms: Millis) -> Millis {
         self.confirmed.saturating_sub(1) * tick_ms
     }
@@ -35,16 +37,16 @@ impl TicksWithLeader {
 
 #[derive(Default)]
 pub(crate) struct ClusterClock {
-    /// While this member leads: cluster time at an instant of its own clock.
+    /// While leader: a cluster time and the corresponding local time.
     anchor: Option<(u64, Millis)>,
-    /// Since then no time passes.
+    /// The local time at which the clock was paused.
     paused_at: Option<Millis>,
-    /// Index and term of a proposed expiry that is not applied yet.
+    /// Whether an expiry has been proposed but not yet applied.
     proposed: bool,
 }
 
 impl ClusterClock {
-    /// This member does not lead (any more).
+    /// Resets the clock when this member is not, or is no longer, the leader.
     pub(crate) fn stop(&mut self) {
         *self = ClusterClock {
             paused_at: self.paused_at,
@@ -52,14 +54,14 @@ impl ClusterClock {
         };
     }
 
-    /// This member leads from now on, and `passed` milliseconds have gone by since its state said `replicated`.
+    /// Starts the clock on becoming leader, `elapsed` milliseconds after cluster time was `replicated`.
     pub(crate) fn start(&mut self, replicated: u64, elapsed: Millis, now: Millis) {
         if elapsed > 0 && self.paused_at.is_none() {
             self.anchor = Some((replicated + elapsed, now));
         }
     }
 
-    /// Lets no time pass from now on, or again some.
+    /// Pauses or resumes the clock.
     pub(crate) fn set_paused(&mut self, paused: bool, now: Millis) {
         if paused {
             self.paused_at.get_or_insert(now);
@@ -70,27 +72,28 @@ impl ClusterClock {
         }
     }
 
-    /// Cluster time where it stands still, for a leader whose state says `replicated`.
+    /// The leader's cluster time if the clock is paused; `replicated` is the last applied value.
     pub(crate) fn paused_time(&self, replicated: u64) -> Option<u64> {
         let held = self.paused_at?;
         let anchored = self.anchor.map(|(base, since)| base + held.saturating_sub(since));
         Some(anchored.map_or(replicated, |at| at.max(replicated)))
     }
 
-    /// Cluster time now, for a leader whose state says `replicated`.
+    /// The leader's current cluster time; `replicated` is the last applied value.
     pub(crate) fn now(&mut self, replicated: u64, now: Millis) -> u64 {
         let now = self.paused_at.unwrap_or(now);
         let (base, since) = *self.anchor.get_or_insert((replicated, now));
         let elapsed = base.saturating_add(now.saturating_sub(since));
         if elapsed < replicated {
-            // Entries of an earlier leader were applied since: time goes on from theirs.
+            // Entries from a previous leader were applied in the meantime: continue from their time.
             self.anchor = Some((replicated, now));
             return replicated;
         }
         elapsed
     }
 
-    /// Whether to propose an expiry now: some key is due and no proposal for it is under way. It counts as proposed then.
+    /// Returns the cluster time for an expiry proposal if a key is due and no such proposal is in flight, and
+    /// marks it as in flight.
     pub(crate) fn start_expiry(
         &mut self,
         deadline: Option<u64>,
@@ -106,7 +109,7 @@ impl ClusterClock {
         Some(cluster)
     }
 
-    /// The proposed expiry was applied, or refused.
+    /// Called when the proposed expiry was applied or rejected.
     pub(crate) fn finish_expiry(&mut self) {
         self.proposed = false;
     }
@@ -150,7 +153,7 @@ mod tests {
             (clock.now(5_000, 10_100), clock.paused_time(5_000)),
             (6_100, None)
         );
-        // Another one led meanwhile.
+        // Another member was leader in between.
         clock.set_paused(true, 20_000);
         clock.stop();
         assert_eq!(

@@ -1,17 +1,17 @@
-//! Writes that other members forward to this leader: each is taken at most once in a term.
+//! Deduplicates proposals forwarded to the leader: each is accepted at most once per term.
 //!
-//! A forwarded message names the term it was meant for and is dropped in any other, so what the leader remembers
-//! may die with its term: no copy of a message can be taken twice.
+//! A forwarded message carries its target term and is dropped in any other term, so the leader can discard
+//! this state when its term ends without ever accepting a duplicate.
 
 use crate::entry::Origin;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Lives of other members seen in one term; there is one more only when a member restarts. Beyond, forwards are dropped
-/// until the next term.
+/// Maximum sender incarnations tracked per term; a member adds one only by restarting. Proposals from further
+/// senders are dropped until the next term.
 const MAX_SENDERS: usize = 1_024;
 
-/// Sequences remembered for each sender: the network may deliver that far out of order. An older one is dropped, and
-/// its sender's request times out.
+/// Sequence numbers tracked per sender, which is the tolerated reordering. An older proposal is dropped and
+/// its request times out.
 const DEDUP_WINDOW_SIZE: usize = 4_096;
 
 #[derive(Default)]
@@ -21,18 +21,18 @@ pub(crate) struct ForwardDedup {
 
 #[derive(Default)]
 struct DedupWindow {
-    /// Everything below was taken or is given up.
+    /// All lower sequence numbers were accepted or abandoned.
     floor: u64,
     accepted: BTreeSet<u64>,
 }
 
 impl ForwardDedup {
-    /// A new term has begun.
+    /// Resets the state for a new term.
     pub(crate) fn clear(&mut self) {
         self.senders.clear();
     }
 
-    /// Whether this is the first time; it counts as taken then.
+    /// Records the proposal; returns whether it is new.
     pub(crate) fn accept(&mut self, origin: Origin) -> bool {
         if self.senders.len() >= MAX_SENDERS && !self.senders.contains_key(&origin.incarnation) {
             return false;

@@ -1,4 +1,4 @@
-//! Everything that can happen to a replica.
+//! Inputs to the replica state machine.
 
 use crate::leases::LeaseQuery;
 use crate::members::Change;
@@ -8,129 +8,132 @@ use raft::eraftpb::{Entry, Message};
 /// Monotonic milliseconds of the driver's clock. Only differences matter; it must never go back.
 pub type Millis = u64;
 
-/// The driver's name for one request. It must not be reused while the request is unanswered; proposals and quorum
-/// reads share one space.
+/// A request ID chosen by the driver. It must not be reused while the request is pending; proposals and
+/// quorum reads share one ID space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
 
-/// One thing that happened. Inputs are handled in the order in which they are given.
+/// An input event. Inputs are handled in order.
 #[derive(Debug)]
 pub enum Input {
-    /// One tick of the driver's timer, each [`crate::Limits::tick_ms`]. Drives elections, heartbeats, time-outs, expiry.
+    /// A tick of the driver's timer, every [`crate::Limits::tick_ms`]. Drives elections, heartbeats, timeouts
+    /// and expiry.
     Tick,
-    /// A message from another member. It may be any bytes that decoded: it is checked before Raft sees it.
-    /// A `MsgSnapshot` given here instead of [`Input::Snapshot`] is dropped, because its snapshot is missing.
+    /// A message from a peer. It is untrusted and is validated before Raft sees it. A `MsgSnapshot` passed
+    /// here instead of as [`Input::Snapshot`] is dropped, because its data is missing.
     Message(Message),
-    /// A snapshot message from the leader, with the snapshot the driver received beside it and checked.
+    /// A snapshot message from the leader, with the snapshot data that the driver received and verified.
     Snapshot {
         /// The `MsgSnapshot` message.
         message: Message,
         /// The restored snapshot.
         store: Box<Store>,
     },
-    /// A write. Exactly one [`crate::Effect::Reply`] answers it.
+    /// A write. Produces exactly one [`crate::Effect::Reply`].
     Propose {
-        /// Named again in the reply.
+        /// Echoed in the reply.
         id: RequestId,
-        /// What to apply. Its cluster time is stamped by the leader; what the driver put there is replaced.
+        /// The command to apply. The leader overwrites its cluster timestamp.
         command: Command,
     },
-    /// A change of the membership; only the leader makes one. Exactly one [`crate::Effect::ChangeReply`] answers it.
+    /// A membership change; leader only. Produces exactly one [`crate::Effect::ChangeReply`].
     ChangeMembers {
-        /// Named again in the answer; of the same space as those of writes.
+        /// Echoed in the reply; shares the ID space with writes.
         id: RequestId,
-        /// What to change.
+        /// The requested change.
         change: Change,
     },
-    /// This member, if it leads, hands the leadership on, before it ends for example. [`crate::Effect::LeaderChanged`] tells
-    /// of the success; without one in an election time-out this member leads on. Writes are refused in between.
+    /// Transfers leadership if this member is the leader, for example before shutdown.
+    /// [`crate::Effect::LeaderChanged`] signals success; if it does not come within an election timeout, this
+    /// member stays leader. Writes are rejected during the transfer.
     TransferLeader {
-        /// The new leader, a voter. None: the voter that has most of the log.
+        /// The voter to transfer leadership to. `None` picks the most up-to-date voter.
         to: Option<u64>,
     },
-    /// Another member refused this member's message since it has left the cluster for ever. The driver must be sure that
-    /// it comes from a member.
+    /// A peer rejected this member's message because this member was permanently removed. The driver must
+    /// verify that the rejection came from a member.
     Removed {
-        /// Who says so.
+        /// The member that reported the removal.
         by: u64,
     },
-    /// A linearizable read. Exactly one [`crate::Effect::ReadReady`] or [`crate::Effect::ReadFailed`] answers it.
+    /// A linearizable read. Produces exactly one [`crate::Effect::ReadReady`] or [`crate::Effect::ReadFailed`].
     QuorumRead {
-        /// Named again in the answer.
+        /// Echoed in the reply.
         id: RequestId,
     },
-    /// A linearizable read that renews a lease of v3, or asks for its time. Exactly one [`crate::Effect::LeaseReady`] or
-    /// [`crate::Effect::ReadFailed`] answers it. Only to be given when all members know v3.
+    /// A linearizable read that renews a v3 lease or queries its TTL. Produces exactly one
+    /// [`crate::Effect::LeaseReady`] or [`crate::Effect::ReadFailed`]. Allowed only when all members support
+    /// v3.
     LeaseRead {
-        /// Named again in the answer.
+        /// Echoed in the reply.
         id: RequestId,
-        /// What the client wants.
+        /// The renewal or TTL query.
         query: LeaseQuery,
     },
-    /// Opens a watch: the history is scanned and the watch registered in one step, so that no event falls between.
-    /// Answered by [`crate::Effect::WatchOpened`] or [`crate::Effect::WatchCleared`], at once.
+    /// Opens a watch. Scanning the history and registering the watch are atomic, so no event is missed.
+    /// Immediately produces [`crate::Effect::WatchOpened`] or [`crate::Effect::WatchCleared`].
     Watch {
-        /// The driver's name for the watch; must be free.
+        /// A watch ID chosen by the driver; must not be in use.
         id: WatchId,
-        /// What is watched.
+        /// The key to watch.
         key: Key,
-        /// Whether events below the key count.
+        /// Whether to include events on descendants of the key.
         recursive: bool,
-        /// Whether the watch stays after its first event.
+        /// Whether the watch stays open after its first event.
         stream: bool,
         /// The first index of interest; `None` means from now on.
         since: Option<u64>,
     },
     /// Closes a watch; an unknown one is ignored.
     Unwatch {
-        /// The watch to forget.
+        /// The watch to close.
         id: WatchId,
     },
-    /// Writes that were on their way to the leader and certainly did not leave this member: they are proposed anew.
+    /// Forwarded proposals that were definitely never sent to the leader; they are proposed again.
     Repropose {
-        /// Of the `MsgPropose` that came back.
+        /// The entries of the unsent `MsgPropose`.
         entries: Vec<Entry>,
     },
-    /// The `Persist` of this number, and so all before it, is on disk (synced, if it asked for that).
+    /// The `Persist` with this number and all earlier ones are on disk (synced, if requested).
     Persisted {
         /// [`crate::Persist::number`].
         number: u64,
     },
-    /// The snapshot handed out by [`crate::Effect::TakeSnapshot`] is durable.
+    /// The snapshot requested by [`crate::Effect::TakeSnapshot`] is durable.
     SnapshotSaved {
-        /// The index of its mark.
+        /// The snapshot's index.
         index: u64,
     },
     /// The snapshot could not be written; the next one is tried after another `snapshot_count` entries.
     SnapshotFailed {
-        /// The index of its mark.
+        /// The snapshot's index.
         index: u64,
     },
-    /// Whether renewals of leases can be written, here and at the leader. While they cannot, as a disk is full, this member
-    /// counts no cluster time: what nobody can renew does not expire, and goes on with the life that it had left. They can,
-    /// unless told.
+    /// Whether lease renewals can be written, both here and on the leader; true by default. While they cannot
+    /// (a disk is full), this member pauses cluster time, so leases do not expire and later resume with their
+    /// remaining TTL.
     Renewals {
-        /// Whether they can.
+        /// Whether renewals can be written.
         possible: bool,
     },
-    /// The outcome of an [`crate::Effect::SendSnapshot`]. It must be given for each of them, also when the connection is lost:
-    /// nothing more is sent to that member before.
+    /// The outcome of an [`crate::Effect::SendSnapshot`]. Must always be reported, even if the connection is
+    /// lost: replication to that member is paused until then.
     SnapshotSent {
         /// The receiver.
         to: u64,
         /// The index of the snapshot.
         index: u64,
-        /// Whether it arrived.
+        /// Whether the snapshot was delivered.
         delivered: bool,
     },
-    /// The process of another member is gone: its host closed all connections and refuses new ones. Not to be given for one that
-    /// is only silent. If it led, the next leader is looked for at once; where it lives after all, those that hear it keep it in
-    /// office.
+    /// A peer's process is down: its host closed all connections and refuses new ones. Do not report a peer
+    /// that is merely unresponsive. If the peer was the leader, an election starts immediately; if it is in
+    /// fact alive, the members that still hear from it keep it as leader.
     PeerDown {
         /// The member.
         peer: u64,
     },
-    /// A message to this member could not be sent. At most once a tick for each member.
+    /// A message to this peer could not be sent. Reported at most once per tick and peer.
     Unreachable {
         /// The member.
         peer: u64,

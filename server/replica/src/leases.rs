@@ -1,40 +1,44 @@
-//! When the leases of v3 end. Only the leader knows, in its memory; the log has grants and ends, and no renewal.
+//! Expiry of v3 leases. Deadlines exist only in the leader's memory; the log records grants and revocations,
+//! but not renewals.
 //!
-//! A renewal rides on a round of [`crate::reads`]: the leader notes it, the round confirms the leader's office, and the member that
-//! was asked answers from its own state. A round that names a lease whose end is proposed waits until that is applied, so no lease
-//! is called renewed and then ends. A new leader starts every lease anew, and time in which the leader stood still does not count.
-//! Both make an end late; nothing makes it early.
+//! A renewal piggybacks on a ReadIndex round ([`crate::reads`]): the leader records it, the round confirms
+//! leadership, and the member that received the request responds from its own state. A round that refers to a
+//! lease with a proposed expiry waits until that is applied, so a lease is never reported as renewed and then
+//! revoked. A new leader resets every lease to its full TTL, and time during which the leader was stalled is
+//! not counted. Both can delay expiry; nothing makes a lease expire early.
 
 use crate::input::Millis;
 use berth_store::Store;
 use raft::eraftpb::Message;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Leases that end in one entry. The next entry follows when this one is applied, so other writes get their turn.
+/// Maximum leases expired by one entry. The next entry is proposed only after this one is applied, so other
+/// writes are not starved.
 const MAX_EXPIRIES_PER_ENTRY: usize = 100;
 
-/// Rounds that wait for an end. Another one is dropped, and its member asks again.
+/// Maximum ReadIndex rounds waiting for an expiry to be applied. Further rounds are dropped, and their senders retry.
 const MAX_WAITING_ROUNDS: usize = 1_024;
 
-/// A lease's id and a number: whether to renew it on the way to the leader, its milliseconds left on the way back.
+/// Size of an encoded lease query: the lease ID, then the renew flag (in the request) or the remaining
+/// milliseconds (in the response).
 pub(crate) const LEASE_QUERY_BYTES: usize = 16;
 
-/// What a client wants of a lease.
+/// A lease renewal or TTL query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseQuery {
-    /// The lease.
+    /// The lease ID.
     pub lease: i64,
-    /// It is to live its whole time again. Else the client only asks how much is left.
+    /// Whether to reset the lease to its full TTL; otherwise only the remaining TTL is queried.
     pub renews: bool,
 }
 
-/// The questions of a round, for its message.
+/// Encodes the lease queries of a ReadIndex round.
 pub(crate) fn encode(queries: impl Iterator<Item = LeaseQuery>) -> Vec<u8> {
     let fields = queries.flat_map(|query| [query.lease.cast_unsigned(), query.renews.into()]);
     fields.flat_map(u64::to_be_bytes).collect()
 }
 
-/// The milliseconds left of each lease, in the order of the questions.
+/// Decodes each lease's remaining milliseconds, in query order.
 pub(crate) fn decode_ttls(bytes: &[u8]) -> impl Iterator<Item = Millis> {
     let (fields, _) = bytes.as_chunks::<8>();
     fields
@@ -53,34 +57,34 @@ struct Deadline {
 
 #[derive(Default)]
 pub(crate) struct Leases {
-    /// Milliseconds in which this member could have heard a renewal.
+    /// Elapsed milliseconds during which this member was able to receive renewals.
     clock: Millis,
     deadlines: BTreeMap<i64, Deadline>,
     by_time: BTreeSet<(Millis, i64)>,
-    /// Those whose end is proposed.
+    /// Leases whose expiry has been proposed.
     expiring: BTreeSet<i64>,
     waiting: Vec<Message>,
 }
 
 impl Leases {
-    /// Some time has passed.
+    /// Advances the lease clock.
     pub(crate) fn advance(&mut self, millis: Millis) {
         self.clock += millis;
     }
 
-    /// This member does not lead any more.
+    /// Clears all state when this member loses leadership.
     pub(crate) fn stop(&mut self) {
         *self = Leases::default();
     }
 
-    /// This member leads from now on.
+    /// Starts tracking all leases when this member becomes leader.
     pub(crate) fn start(&mut self, store: &Store) {
         for (id, _) in store.v3().leases() {
             self.sync_lease(id, store);
         }
     }
 
-    /// A command may have made or ended this lease.
+    /// Updates the deadline after a command that may have granted or revoked this lease.
     pub(crate) fn sync_lease(&mut self, id: i64, store: &Store) {
         let lease = store.v3().lease(id);
         let tracked = self.deadlines.get(&id).copied();
@@ -98,7 +102,8 @@ impl Leases {
         }
     }
 
-    /// Notes the renewals among the questions of a round. Gives the answers, unless the round has to wait for an end.
+    /// Applies the renewals among a round's lease queries. Returns the encoded TTLs, or `None` if the round
+    /// must wait for a proposed expiry.
     pub(crate) fn handle_queries(&mut self, queries: &[u8]) -> Option<Vec<u8>> {
         let mut ttls = Vec::with_capacity(queries.len());
         let mut must_wait = false;
@@ -119,14 +124,14 @@ impl Leases {
         (!must_wait).then_some(ttls)
     }
 
-    /// Keeps a round until the proposed ends are applied.
+    /// Defers a ReadIndex round until the proposed expiries are applied.
     pub(crate) fn defer(&mut self, round: Message) {
         if self.waiting.len() < MAX_WAITING_ROUNDS {
             self.waiting.push(round);
         }
     }
 
-    /// The leases whose end is to be proposed now, with their serials. It counts as proposed then.
+    /// Returns the IDs and serials of the leases to expire now, and marks their expiry as proposed.
     pub(crate) fn start_expiry(&mut self) -> Vec<(i64, u64)> {
         if !self.expiring.is_empty() {
             return Vec::new();
@@ -137,7 +142,7 @@ impl Leases {
         self.expiring.iter().filter_map(serial).collect()
     }
 
-    /// The proposed ends were applied, or refused. Gives the rounds that waited for that.
+    /// Called when the proposed expiries were applied or rejected. Returns the deferred ReadIndex rounds.
     pub(crate) fn finish_expiry(&mut self) -> Vec<Message> {
         self.expiring.clear();
         std::mem::take(&mut self.waiting)

@@ -1,7 +1,7 @@
 //! One Raft member of the store as a pure state machine.
 //!
-//! A [`Replica`] takes [`Input`]s and a monotonic time and answers with [`Effect`]s; it reads no clock, opens no file,
-//! starts no thread and takes no lock. The node and the simulator are two drivers of this same machine.
+//! A [`Replica`] takes [`Input`]s and a monotonic time and returns [`Effect`]s; it uses no clocks, files,
+//! threads or locks. The node and the simulator both drive this same state machine.
 
 #![forbid(unsafe_code)]
 

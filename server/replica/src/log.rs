@@ -1,4 +1,4 @@
-//! The Raft log as Raft reads it: the entries from the newest snapshot on, in memory, durable or on their way to the disk.
+//! The in-memory Raft log (raft-rs `Storage`): entries since the latest snapshot, either durable or being written.
 
 use crate::change::membership_change;
 use crate::config::Recovered;
@@ -13,24 +13,24 @@ use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 use std::cell::Cell;
 use std::collections::VecDeque;
 
-/// An entry takes so much besides its data, generously.
+/// Upper estimate of an entry's memory overhead, excluding its data.
 const ENTRY_OVERHEAD_BYTES: u64 = 200;
 
 pub(crate) struct Log {
     /// Only read when Raft starts.
     initial: HardState,
     membership: Membership,
-    /// Index and term of the entry before the first one held.
+    /// Index and term of the entry preceding the first retained entry.
     base: (u64, u64),
     entries: VecDeque<Entry>,
     /// The snapshot to send to members that are too far behind.
     latest: Option<(SnapshotMeta, Store)>,
-    /// Raft asked for a snapshot and there was none new enough.
+    /// Raft requested a snapshot and none was recent enough.
     snapshot_requested: Cell<bool>,
 }
 
 impl Log {
-    /// The log over what the disk held, and the state it starts from.
+    /// Builds the log from the recovered state; also returns the snapshot to start from.
     pub(crate) fn recover(
         voters: &[u64],
         recovered: Recovered,
@@ -88,7 +88,7 @@ impl Log {
         self.entries.back().map_or(self.base.0, |entry| entry.index)
     }
 
-    /// Whether an entry behind this index removes the member.
+    /// Whether an entry after index `after` removes the member.
     pub(crate) fn removes(&self, id: u64, after: u64) -> bool {
         let later = self.entries.iter().rev().take_while(|entry| entry.index > after);
         let changes = later.filter(|entry| !entry::is_normal(entry));
@@ -98,7 +98,7 @@ impl Log {
             .any(|change| change.removes() == Some(id))
     }
 
-    /// Adds entries; they replace what stood from the first of them on.
+    /// Appends entries, overwriting the log from the first entry's index on.
     pub(crate) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         debug_assert!(
@@ -109,14 +109,14 @@ impl Log {
         self.entries.extend(entries.iter().cloned());
     }
 
-    /// Starts over behind a received snapshot.
+    /// Resets the log to start after a received snapshot.
     pub(crate) fn install(&mut self, meta: &SnapshotMeta) {
         self.entries.clear();
         self.base = (meta.index, meta.term);
         self.latest = None;
     }
 
-    /// Forgets the entries up to and including `through`.
+    /// Discards the entries up to and including `through`.
     pub(crate) fn compact(&mut self, through: u64) {
         let through = through.min(self.last());
         if through <= self.base.0 {
@@ -130,7 +130,7 @@ impl Log {
         }
     }
 
-    /// The last index behind which the entries take no more than so many bytes of memory.
+    /// The index to compact through so that the remaining entries use at most `bytes` of memory.
     pub(crate) fn compaction_index_for_budget(&self, bytes: u64) -> u64 {
         let mut total = 0;
         let over_budget = self.entries.iter().rev().find(|entry| {
@@ -140,12 +140,12 @@ impl Log {
         over_budget.map_or(self.base.0, |entry| entry.index)
     }
 
-    /// Where the log begins: the index before the first entry that it holds.
+    /// The index preceding the first retained entry.
     pub(crate) fn base(&self) -> u64 {
         self.base.0
     }
 
-    /// Whether Raft waits for a snapshot; asking resets it.
+    /// Returns and clears the flag that Raft is waiting for a snapshot.
     pub(crate) fn take_snapshot_request(&self) -> bool {
         self.snapshot_requested.take()
     }
@@ -159,19 +159,20 @@ impl Log {
     }
 }
 
-/// What an entry takes in memory, about.
+/// Approximate memory size of an entry.
 pub(crate) fn size(entry: &Entry) -> u64 {
     ENTRY_OVERHEAD_BYTES + (entry.data.len() + entry.context.len()) as u64
 }
 
-/// The commit index that the entries themselves prove: a leader appends a membership change only when it has applied the
-/// one before. Whoever has both must not stand for election by the members of before the first.
+/// The commit index implied by the entries: a leader appends a membership change only after applying the
+/// previous one. A member that has both entries must not campaign with the membership that preceded the
+/// first.
 fn implied_commit_index(entries: &VecDeque<Entry>) -> u64 {
     let changes = entries.iter().rev().filter(|entry| !entry::is_normal(entry));
     changes.map(|entry| entry.index).nth(1).unwrap_or(0)
 }
 
-/// The distance of two indices of entries held in memory.
+/// The distance between two in-memory entry indexes.
 fn offset(from: u64, to: u64) -> usize {
     usize::try_from(to.saturating_sub(from)).unwrap_or(usize::MAX)
 }
@@ -200,7 +201,7 @@ impl Storage for Log {
         let mut found = Vec::new();
         for entry in self.entries.range(offset(first, low)..offset(first, high)) {
             size += entry.encoded_len() as u64;
-            // One entry is always given, else a large one could never be sent.
+            // Always return at least one entry, or an oversized entry could never be sent.
             if size > limit && !found.is_empty() {
                 break;
             }
@@ -233,7 +234,7 @@ impl Storage for Log {
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
         let needed = request_index.max(self.base.0).max(1);
         match &self.latest {
-            // A receiver that the snapshot does not know as a member would refuse it.
+            // The receiver would reject a snapshot whose membership does not include it.
             Some((meta, _)) if meta.index >= needed && meta.effective_membership().contains(to) => {
                 Ok(Snapshot {
                     data: meta.effective_membership().encode(),

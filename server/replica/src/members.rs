@@ -1,5 +1,5 @@
-//! Who belongs to the cluster: the members, what they do, and those that once belonged. Replicated state, changed only by
-//! committed entries of their own kind and carried by every snapshot.
+//! Cluster membership: the members, their roles and the IDs of removed members. This is replicated state,
+//! changed only by committed conf change entries and included in every snapshot.
 
 use crate::error::CodecError;
 use raft::eraftpb::ConfState;
@@ -7,28 +7,28 @@ use std::collections::{BTreeMap, BTreeSet};
 
 mod encoding;
 
-/// A name is at most so long.
+/// Maximum length of a member name.
 pub(crate) const MAX_NAME_BYTES: usize = 256;
-/// A member has at most so many URLs of each kind.
+/// Maximum number of peer URLs, and of client URLs, per member.
 pub(crate) const MAX_URLS: usize = 8;
-/// A URL is at most so long.
+/// Maximum length of a URL.
 pub(crate) const MAX_URL_BYTES: usize = 512;
 
-/// What the members know about one of them. Raft needs the id only.
+/// A member's replicated attributes. Raft needs only the ID.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Member {
-    /// Never 0, and never used again after its removal.
+    /// Never 0, and never reused after the member is removed.
     pub id: u64,
-    /// Empty until it has started.
+    /// Empty until the member has started.
     pub name: String,
-    /// Where other members reach it.
+    /// URLs for peer traffic.
     pub peer_urls: Vec<String>,
-    /// Where clients reach it; empty until it has started.
+    /// URLs for client traffic; empty until the member has started.
     pub client_urls: Vec<String>,
 }
 
 impl Member {
-    /// A member of which only the id is known.
+    /// Creates a member with only an ID.
     pub fn with_id(id: u64) -> Member {
         Member {
             id,
@@ -44,53 +44,53 @@ impl Member {
     }
 }
 
-/// A wished change of the membership.
+/// A requested membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// A new member that receives everything and has no vote. Each member begins so.
+    /// Adds a non-voting member. Every added member starts as a learner.
     AddLearner(Member),
-    /// A learner that has caught up gets a vote.
+    /// Promotes a caught-up learner to voter.
     Promote {
         /// The learner.
         id: u64,
     },
-    /// A member leaves for ever.
+    /// Permanently removes a member.
     Remove {
         /// The member.
         id: u64,
     },
-    /// A learner that has caught up takes a voter's place in one step; the voter leaves for ever.
+    /// Atomically promotes a caught-up learner and permanently removes a voter.
     Replace {
         /// The voter.
         old: u64,
         /// The learner.
         new: u64,
     },
-    /// The name and URLs of a member are others now.
+    /// Updates a member's name and URLs.
     Update(Member),
 }
 
 /// The membership as of one log entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
-    /// Who votes.
+    /// The voting members.
     pub voters: BTreeSet<u64>,
-    /// Who receives without a vote.
+    /// The non-voting members.
     pub learners: BTreeSet<u64>,
-    /// Between two sets of voters: the earlier set, whose majority counts as well.
+    /// During joint consensus: the old voter set, whose majority is also required.
     pub outgoing: BTreeSet<u64>,
-    /// Voters of the earlier set that will be learners.
+    /// Outgoing voters that will become learners.
     pub learners_next: BTreeSet<u64>,
-    /// The state between two sets of voters ends by itself.
+    /// Whether joint consensus is left automatically.
     pub auto_leave: bool,
-    /// All of the above.
+    /// The attributes of all voters and learners.
     pub members: BTreeMap<u64, Member>,
-    /// Those that left: their ids are never used again.
+    /// IDs of removed members; never reused.
     pub removed: BTreeSet<u64>,
 }
 
 impl Membership {
-    /// The members of a cluster that starts from nothing.
+    /// The initial membership of a new cluster.
     pub fn bootstrap(voters: &[u64]) -> Membership {
         Membership {
             voters: voters.iter().copied().collect(),
@@ -99,38 +99,38 @@ impl Membership {
         }
     }
 
-    /// Nothing is known yet: the state of a member that joins.
+    /// Whether the membership is still unknown, as on a joining member.
     pub fn is_empty(&self) -> bool {
         self.voters.is_empty()
     }
 
-    /// Whether it takes part, with or without a vote.
+    /// Whether `id` is a voter or a learner.
     pub fn contains(&self, id: u64) -> bool {
         self.is_voter(id) || self.learners.contains(&id) || self.learners_next.contains(&id)
     }
 
-    /// Whether it has a vote now.
+    /// Whether `id` is currently a voter.
     pub fn is_voter(&self, id: u64) -> bool {
         self.voters.contains(&id) || self.outgoing.contains(&id)
     }
 
-    /// Whether two sets of voters count.
+    /// Whether the cluster is in joint consensus.
     pub fn is_joint(&self) -> bool {
         !self.outgoing.is_empty()
     }
 
-    /// Whether those for which it holds are a majority, of each set of voters.
+    /// Whether the members matching `predicate` form a majority of each voter set.
     pub fn is_quorum(&self, predicate: impl Fn(u64) -> bool) -> bool {
         let majority = |set: &BTreeSet<u64>| set.iter().filter(|id| predicate(**id)).count() > set.len() / 2;
         majority(&self.voters) && (!self.is_joint() || majority(&self.outgoing))
     }
 
-    /// The bytes, for a snapshot.
+    /// Encodes the membership for a snapshot.
     pub fn encode(&self) -> Vec<u8> {
         encoding::membership(self)
     }
 
-    /// A roster from its bytes, whole and sound.
+    /// Decodes and validates a membership.
     pub fn decode(bytes: &[u8]) -> Result<Membership, CodecError> {
         let membership = encoding::read_membership(bytes).ok_or(CodecError::Membership)?;
         if membership.is_valid() {
@@ -140,7 +140,7 @@ impl Membership {
         }
     }
 
-    /// Whether Raft can go on from it: from anything else it would panic.
+    /// Whether this is a valid Raft configuration; raft-rs would panic on an invalid one.
     pub(crate) fn is_valid(&self) -> bool {
         let sets = [&self.voters, &self.learners, &self.outgoing, &self.learners_next];
         let voting = |id: &u64| self.is_voter(*id);
@@ -168,7 +168,7 @@ impl Membership {
         }
     }
 
-    /// The roster that Raft's state alone tells of, with bare members.
+    /// Builds a membership from Raft's `ConfState` alone; the members have only IDs.
     pub(crate) fn from_conf_state(conf: &ConfState) -> Membership {
         let mut membership = Membership::default();
         membership.set(conf);
@@ -184,7 +184,7 @@ impl Membership {
         membership
     }
 
-    /// Raft has gone on to this state; who is in it no more has left for ever.
+    /// Applies Raft's new `ConfState`; members no longer in it are permanently removed.
     pub(crate) fn apply_conf_state(&mut self, conf: &ConfState) {
         self.set(conf);
         let members = std::mem::take(&mut self.members);
@@ -208,7 +208,7 @@ impl Membership {
 }
 
 impl Change {
-    /// Who leaves by it.
+    /// The member that this change removes, if any.
     pub(crate) fn removes(&self) -> Option<u64> {
         match self {
             Change::Remove { id } | Change::Replace { old: id, .. } => Some(*id),

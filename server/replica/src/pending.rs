@@ -1,4 +1,4 @@
-//! Proposals that wait for their answer. Each leaves this table once, with the one reply it gets.
+//! Pending proposals. Each is removed from this table exactly once and gets exactly one reply.
 
 use crate::input::{Millis, RequestId};
 use std::collections::BTreeMap;
@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 #[derive(Default)]
 pub(crate) struct Pending {
     next: u64,
-    /// By sequence; as deadlines rise with it, the first one is always the next to time out.
+    /// Keyed by sequence number. Deadlines increase with it, so the first entry always times out next.
     waiting: BTreeMap<u64, Waiter>,
-    /// Where in the log this member, as leader, put a proposal: index to sequence.
+    /// Maps log index to sequence number for proposals that this member appended as leader.
     by_index: BTreeMap<u64, u64>,
 }
 
@@ -17,11 +17,11 @@ struct Waiter {
     deadline: Millis,
 }
 
-/// What became of the proposal placed at an index, when that index was applied.
+/// The pending proposals resolved by applying a log index.
 pub(crate) struct Resolution {
-    /// The proposal that was applied just now and waits here.
+    /// The pending proposal that was just applied.
     pub(crate) applied: Option<RequestId>,
-    /// The proposal that had been put at this index and lost its place to another leader's entry.
+    /// The proposal that was appended at this index but overwritten by another leader's entry.
     pub(crate) superseded: Option<RequestId>,
 }
 
@@ -30,7 +30,7 @@ impl Pending {
         self.waiting.len()
     }
 
-    /// Adds a waiter and gives the sequence that its entry carries.
+    /// Adds a waiter and returns the sequence number for its entry.
     pub(crate) fn add(&mut self, id: RequestId, deadline: Millis) -> u64 {
         let sequence = self.next;
         self.next += 1;
@@ -38,23 +38,24 @@ impl Pending {
         sequence
     }
 
-    /// Whether somebody still waits for this proposal.
+    /// Whether this proposal is still pending.
     pub(crate) fn contains(&self, sequence: u64) -> bool {
         self.waiting.contains_key(&sequence)
     }
 
-    /// The proposal stands in this member's log. An older one at the same index was cut off here, but may live on in
-    /// another member's log: it keeps waiting.
+    /// Records the proposal's index in the local log. An older proposal at the same index was truncated here
+    /// but may survive in another member's log, so it stays pending.
     pub(crate) fn set_index(&mut self, sequence: u64, index: u64) {
         self.by_index.insert(index, sequence);
     }
 
-    /// Takes back a proposal that Raft refused.
+    /// Removes a proposal, for example one that Raft rejected.
     pub(crate) fn remove(&mut self, sequence: u64) -> Option<RequestId> {
         self.waiting.remove(&sequence).map(|waiter| waiter.id)
     }
 
-    /// The entry at `index` is applied; `own` is its sequence if it came from this life of this member.
+    /// Resolves proposals once the entry at `index` is applied; `own` is the entry's sequence number if this
+    /// incarnation proposed it.
     pub(crate) fn resolve(&mut self, index: u64, own: Option<u64>) -> Resolution {
         let overwritten = self
             .by_index
@@ -66,7 +67,7 @@ impl Pending {
         }
     }
 
-    /// Takes those placed at or before an index that a snapshot jumped over.
+    /// Removes and returns the proposals at or before the index of an installed snapshot.
     pub(crate) fn drain_through(&mut self, index: u64) -> Vec<RequestId> {
         let beyond = self.by_index.split_off(&(index + 1));
         let skipped = std::mem::replace(&mut self.by_index, beyond);
@@ -76,7 +77,7 @@ impl Pending {
             .collect()
     }
 
-    /// Takes those whose time is up.
+    /// Removes and returns the proposals that have timed out.
     pub(crate) fn expire(&mut self, now: Millis) -> Vec<RequestId> {
         let mut expired = Vec::new();
         while let Some(first) = self.waiting.first_entry() {

@@ -1,11 +1,12 @@
-//! Quorum reads by ReadIndex: many reads share one round, and a round that gets lost is asked again under a new name.
+//! Quorum reads via ReadIndex: reads are batched into rounds, and a lost round is retried with a new request context.
 
 use crate::entry::Origin;
 use crate::input::{Millis, RequestId};
 use crate::leases::{self, LeaseQuery};
 use std::collections::BTreeMap;
 
-/// Raft drops a round in silence (no leader, leader new in its term, leader changed): it is asked again after so many ticks.
+/// Ticks before a ReadIndex round is retried. Raft drops a round silently if there is no leader, or the
+/// leader is new in its term or has changed.
 const RETRY_TICKS: u64 = 4;
 
 pub(crate) struct Reads {
@@ -14,7 +15,7 @@ pub(crate) struct Reads {
     ticks: u64,
     queued: Vec<Read>,
     in_flight: BTreeMap<u64, Round>,
-    /// Confirmed by the quorum at an index that is not applied here yet.
+    /// Reads confirmed by a quorum at an index that is not yet applied locally.
     confirmed: BTreeMap<u64, Vec<Read>>,
 }
 
@@ -22,16 +23,16 @@ pub(crate) struct Reads {
 struct Read {
     id: RequestId,
     deadline: Millis,
-    /// What it wants of a lease.
+    /// The lease query, for a lease read.
     query: Option<LeaseQuery>,
-    /// The leader's answer to that.
+    /// The remaining TTL reported by the leader.
     left_ms: Millis,
 }
 
 struct Round {
     tick: u64,
     reads: Vec<Read>,
-    /// The reads that asked about a lease, in the order of the questions. Some may have timed out since.
+    /// IDs of the lease reads, in query order. Some may have timed out since.
     lease_reads: Vec<RequestId>,
 }
 
@@ -62,7 +63,7 @@ impl Reads {
         });
     }
 
-    /// The context of a new round for all reads that have none, if there are any, and its questions about leases.
+    /// Starts a ReadIndex round for all queued reads, if any. Returns its request context and encoded lease queries.
     pub(crate) fn start_round(&mut self) -> Option<(Vec<u8>, Vec<u8>)> {
         if self.queued.is_empty() {
             return None;
@@ -84,7 +85,7 @@ impl Reads {
         Some((origin.encode(), queries))
     }
 
-    /// The leader answered the questions of a round.
+    /// Records the TTLs that the leader returned for a round's lease queries.
     pub(crate) fn set_ttls(&mut self, context: &[u8], ttls: impl Iterator<Item = Millis>) {
         let Some(round) = self
             .sequence(context)
@@ -104,7 +105,7 @@ impl Reads {
         }
     }
 
-    /// The round of this life that a context names.
+    /// The round number in a request context, if the context is from this incarnation.
     fn sequence(&self, context: &[u8]) -> Option<u64> {
         let origin = Origin::decode(context).ok()?;
         (origin.incarnation == self.incarnation).then_some(origin.sequence)
@@ -120,7 +121,7 @@ impl Reads {
         }
     }
 
-    /// Takes the reads that may be served at this applied index, those of leases with the time that is left.
+    /// Removes and returns the reads that can be served at this applied index, with the remaining TTL for lease reads.
     pub(crate) fn take_ready(&mut self, applied: u64) -> Vec<(RequestId, Option<Millis>)> {
         if self.confirmed.is_empty() {
             return Vec::new();
@@ -133,7 +134,7 @@ impl Reads {
             .collect()
     }
 
-    /// A tick has passed: gives up lost rounds, and takes the reads whose time is up.
+    /// Handles a tick: requeues the reads of lost rounds, and removes and returns the reads that timed out.
     pub(crate) fn tick(&mut self, now: Millis) -> Vec<RequestId> {
         self.ticks += 1;
         while let Some(oldest) = self.in_flight.first_entry() {

@@ -1,9 +1,10 @@
-//! The only file, with its parts, that drives raft-rs: one Ready at a time becomes one [`ReadyOutput`], in the order Raft's safety
-//! needs.
+//! Drives raft-rs; only this module and its submodules do. Each Ready becomes one [`ReadyOutput`], in the
+//! order that Raft's safety requires.
 //!
-//! Writes are asynchronous: a Ready's entries are at once readable in [`Log`], go to the disk by a `Persist`, and count
-//! as durable when its number comes back. A Ready without need of a sync is not written on its own: the commit index
-//! it may carry travels with the next write, since it only ever lags behind what the log itself proves.
+//! Writes are asynchronous: a Ready's entries are immediately readable in [`Log`], are written by a
+//! `Persist`, and count as durable once its number is acknowledged. A Ready that needs no sync is not written
+//! separately: its commit index goes out with the next write, since it can only lag behind what the log
+//! itself implies.
 
 mod fast_election;
 mod members;
@@ -26,42 +27,43 @@ use fast_election::FastElection;
 use raft::eraftpb::{Entry, HardState, Message, MessageType};
 use raft::{Config, Progress, RawNode, ReadOnlyOption, ReadState, SnapshotStatus, StateRole, Storage as _};
 
-/// Entries of one append message: large enough to catch up fast, small enough to share a connection with heartbeats.
+/// Maximum entry bytes per append message: large enough to catch up fast, small enough to share a connection
+/// with heartbeats.
 const MAX_APPEND_BYTES: u64 = 1 << 20;
-/// Append messages on their way to one member.
+/// Maximum in-flight append messages per member.
 const MAX_INFLIGHT_APPENDS: usize = 256;
-/// Entries handed to the state machine at once, so that a long catch-up is not one giant step.
+/// Maximum entry bytes applied per Ready, so that a long catch-up is split into steps.
 const MAX_COMMITTED_BYTES: u64 = 16 << 20;
-/// Entries proposed but not committed; a leader without a quorum refuses more instead of filling the memory.
+/// Maximum uncommitted entry bytes; a leader without a quorum rejects further proposals instead of exhausting memory.
 const MAX_UNCOMMITTED_BYTES: u64 = 64 << 20;
 
 pub(crate) struct Consensus {
     node: RawNode<Log>,
     seed: u64,
     min_election_ticks: usize,
-    /// The newest hard state that no `Persist` has carried yet.
+    /// The latest hard state not yet included in a `Persist`.
     unsaved: Option<HardState>,
-    /// Numbers of the last `Persist` given out and of the last one that came back.
+    /// Numbers of the last `Persist` issued and the last one acknowledged.
     written: u64,
     persisted: u64,
-    /// The state of the snapshot message being stepped.
+    /// Index and data of the snapshot whose message is being stepped.
     incoming: Option<(u64, Box<Store>)>,
-    /// Snapshots given out to be written, to become the state when their number comes back.
+    /// The received snapshot being written; it replaces the state once its `Persist` is acknowledged.
     installing: Option<(u64, SnapshotMeta, Box<Store>)>,
-    /// The membership as of what is applied.
+    /// The membership as of the applied index.
     membership: Membership,
-    /// The last membership change: its index, and the number of the write that makes its commit durable.
+    /// The last membership change: its index, and the number of the `Persist` that makes its commit durable.
     conf_change_index: u64,
     conf_change_persist: u64,
-    /// The write that makes the present term durable, and that term.
+    /// The number of the `Persist` that makes the current term durable, and that term.
     term_persist: (u64, u64),
-    /// The leader's process is gone, and there is no other leader yet.
+    /// Set while the leader's process is down and no new leader is known.
     fast_election: Option<FastElection>,
     /// The recovered log has not been applied yet.
     recovering: bool,
 }
 
-/// What one Ready asks for.
+/// The work produced by one Ready.
 pub(crate) struct ReadyOutput {
     pub(crate) send: Vec<Message>,
     pub(crate) persist: Option<Persist>,
@@ -70,7 +72,7 @@ pub(crate) struct ReadyOutput {
 }
 
 impl Consensus {
-    /// Starts Raft over a recovered log. The only voter of a cluster leads at once.
+    /// Starts Raft on a recovered log. A sole voter becomes leader immediately.
     pub(crate) fn start(config: &ReplicaConfig, log: Log) -> Result<Consensus, ReplicaError> {
         let membership = log.membership().clone();
         let not_a_member = !membership.is_empty() && !membership.contains(config.id);
@@ -78,7 +80,7 @@ impl Consensus {
             return Err(ReplicaError::NotAVoter { id: config.id });
         }
         let applied = log.first_index().map_err(ReplicaError::Raft)? - 1;
-        // What raft-rs has to say at its own level is covered by our own events.
+        // Discard raft-rs's logging; our own log events cover it.
         let silent = slog::Logger::root(slog::Discard, slog::o!());
         let node = RawNode::new(&raft_config(config.id, applied, &config.limits), log, &silent);
         let mut consensus = Consensus {
@@ -105,8 +107,9 @@ impl Consensus {
         Ok(consensus)
     }
 
-    /// Called once the recovered log is applied; true if the member became the leader. raft-rs refuses to campaign before it has
-    /// applied all committed membership changes, so an only voter with such entries could not do so at its start.
+    /// Called once the recovered log is applied; returns true if the member became leader. raft-rs does not
+    /// campaign until all committed membership changes are applied, so a sole voter with such entries cannot
+    /// campaign at startup.
     pub(crate) fn finish_recovery(&mut self) -> bool {
         let recovering = std::mem::take(&mut self.recovering);
         if !recovering || !self.is_sole_voter() || self.is_leader() || !self.may_campaign() {
@@ -147,7 +150,7 @@ impl Consensus {
         &self.membership
     }
 
-    /// Whether this member is the only one with a vote.
+    /// Whether this member is the only voter.
     pub(crate) fn is_sole_voter(&self) -> bool {
         !self.membership.is_joint() && self.membership.voters.iter().eq([&self.node.raft.id])
     }
@@ -160,9 +163,10 @@ impl Consensus {
         self.node.raft.state == StateRole::Leader
     }
 
-    /// No time passes for Raft while a received snapshot is being written: to campaign, raft-rs reads the log behind what is
-    /// applied, which is not there any more, and panics. The vote of this member would wait for the snapshot anyway. Nor does
-    /// it for an only voter whose log is being written: it would lead at once, and raft-rs takes its log for durable then.
+    /// Ticks Raft, except in two cases. While a received snapshot is being written, campaigning would make
+    /// raft-rs read discarded entries after the applied index and panic; this member's vote would wait for
+    /// the snapshot anyway. While a sole voter's log is being written, it would win immediately and raft-rs
+    /// would treat the log as durable.
     pub(crate) fn tick(&mut self) {
         if self.may_campaign() {
             self.node.tick();
@@ -177,18 +181,18 @@ impl Consensus {
         self.installing.is_none() && !wins_early
     }
 
-    /// Raft leaves a joint state by itself, but for some changes of the leader in between.
+    /// Proposes leaving joint consensus. Raft does this automatically, except after certain leader changes.
     fn leave_joint(&mut self) {
         let still_joint = self.is_leader() && self.membership.is_joint() && self.membership.auto_leave;
         if still_joint
             && !self.node.raft.has_pending_conf()
             && let Err(error) = self.propose(vec![change::leave_joint()])
         {
-            tracing::debug!(%error, "the joint state is left later");
+            tracing::debug!(%error, "cannot leave joint consensus yet");
         }
     }
 
-    /// Whether a message from outside may be used.
+    /// Validates a message from a peer.
     pub(crate) fn check(&self, message: &Message) -> Result<(), DropReason> {
         let raft = &self.node.raft;
         let receiver = Receiver {
@@ -205,7 +209,7 @@ impl Consensus {
         validate::check(message, &receiver)
     }
 
-    /// Steps a checked message. What Raft refuses is dropped: the sender repeats what matters.
+    /// Steps a validated message. If Raft rejects it, it is dropped: the sender retries where needed.
     pub(crate) fn step(&mut self, message: Message) {
         let is_notice = self.is_commit_notice(&message);
         if let Err(error) = self.node.step(message) {
@@ -219,8 +223,9 @@ impl Consensus {
         self.pin_election_timeout();
     }
 
-    /// Whether a leader only tells that more is committed. The answer would tell it what it knows, and take a fifth of the
-    /// wake-ups of a lone write; should it not know, the answers to its heartbeats lead it to ask again.
+    /// Whether this append only advances the commit index. A response would be redundant and cause a fifth of
+    /// the wakeups of a single write. If the leader's match index is stale, heartbeat responses make it
+    /// resend.
     fn is_commit_notice(&self, message: &Message) -> bool {
         let raft = &self.node.raft;
         message.get_msg_type() == MessageType::MsgAppend
@@ -231,8 +236,8 @@ impl Consensus {
             && message.commit > raft.raft_log.committed
     }
 
-    /// Steps a checked snapshot message; its snapshot waits for Raft's decision. Where Raft does not take it, the one of an
-    /// earlier message of the same batch still counts.
+    /// Steps a validated snapshot message and holds its data until Raft decides. If Raft rejects it, the
+    /// snapshot from an earlier message in the same batch is kept.
     pub(crate) fn step_snapshot(&mut self, message: Message, store: Box<Store>) {
         let index = snapshot_index(&message);
         let earlier = self.incoming.replace((index, store));
@@ -246,7 +251,7 @@ impl Consensus {
         }
     }
 
-    /// Proposes entries; gives the index of the first one if this member leads and so placed them itself.
+    /// Proposes entries. Returns the first entry's index if this member is the leader and so appended them itself.
     pub(crate) fn propose(&mut self, entries: Vec<Entry>) -> Result<Option<u64>, raft::Error> {
         if self.is_leaving() && entries.iter().all(entry::is_normal) {
             return Err(raft::Error::ProposalDropped);
@@ -266,7 +271,8 @@ impl Consensus {
         self.node.report_unreachable(peer);
     }
 
-    /// What became of the snapshot at `index`. Raft would take the end of an earlier one for that of the newest.
+    /// Reports the outcome of sending the snapshot at `index`. Stale reports are ignored, because Raft would
+    /// attribute them to the latest snapshot.
     pub(crate) fn report_snapshot(&mut self, peer: u64, index: u64, delivered: bool) {
         let progress = self.node.raft.prs().get(peer);
         if progress.is_none_or(|progress| progress.pending_snapshot != index) {
@@ -280,7 +286,7 @@ impl Consensus {
         self.node.report_snapshot(peer, status);
     }
 
-    /// Everything Raft wants done now, until there is nothing more without another input.
+    /// Processes the next Ready; `None` when Raft has no more work until the next input.
     pub(crate) fn next_ready(&mut self) -> Result<Option<ReadyOutput>, FatalError> {
         if !self.node.has_ready() {
             return Ok(None);
@@ -313,8 +319,9 @@ impl Consensus {
         if self.persisted < self.term_persist.0 {
             self.defer_until_persisted(&mut send, &mut after);
         }
-        // Who leaves with a change may be needed to find out that it is committed; so it is told only when the others cannot
-        // forget it any more, and when this member counts votes by the new membership, that is for good.
+        // A removed member may be needed to establish that its removal is committed. Sync the commit index,
+        // so that it is notified only once the others know this durably, and so that this member never
+        // reverts to counting votes by the old membership.
         let changes = committed.iter().any(|entry| !entry::is_normal(entry));
         if changes {
             self.conf_change_index = committed
@@ -338,7 +345,7 @@ impl Consensus {
         } else {
             send.append(&mut after);
             if idle {
-                // Nothing of this Ready needs the disk; raft-rs would keep its record for ever.
+                // This Ready needs no disk write; acknowledge it, or raft-rs would keep its record forever.
                 self.node.on_persist_ready(number);
             }
             None
@@ -351,12 +358,12 @@ impl Consensus {
         }))
     }
 
-    /// An only voter leads before its term is durable. Were others, who only receive, to hear of that term, it could lead in it
-    /// once more after a crash, with another log.
+    /// Defers messages until the term is durable. A sole voter becomes leader before that; if learners saw
+    /// the term, it could crash and lead the same term again with a different log.
     fn defer_until_persisted(&mut self, send: &mut Vec<Message>, after: &mut Vec<Message>) {
         for message in send.drain(..) {
             if message.get_msg_type() == MessageType::MsgSnapshot {
-                // Its snapshot cannot wait beside a write; Raft tries again.
+                // Snapshot data cannot be attached to a `Persist`; report a failure so that Raft retries.
                 self.report_snapshot(message.to, snapshot_index(&message), false);
             } else {
                 after.push(message);
@@ -376,7 +383,7 @@ impl Consensus {
         Ok((meta.clone(), store))
     }
 
-    /// A forwarded write names the term it was meant for, which raft-rs leaves out.
+    /// Sets the current term on forwarded proposals, which raft-rs leaves unset.
     fn set_proposal_terms(&self, messages: &mut [Message]) {
         let term = self.node.raft.term;
         let forwards = messages
@@ -385,7 +392,7 @@ impl Consensus {
         forwards.for_each(|message| message.term = term);
     }
 
-    /// The write of this number is durable. Gives the snapshot to go on from, if it was part of it.
+    /// Acknowledges a `Persist`. Returns the snapshot to install, if the write included one.
     pub(crate) fn persisted(&mut self, number: u64) -> Option<(SnapshotMeta, Box<Store>)> {
         if number > self.written || number <= self.persisted {
             return None;
@@ -399,18 +406,19 @@ impl Consensus {
         Some((meta, store))
     }
 
-    /// The state machine contains everything up to this index.
+    /// Advances Raft's applied index.
     pub(crate) fn applied(&mut self, index: u64) {
         self.node.advance_apply_to(index);
         self.pin_election_timeout();
     }
 
-    /// Whether there is no other member, with a vote or without.
+    /// Whether there are no other voters or learners.
     pub(crate) fn is_only_member(&self) -> bool {
         self.membership.members.len() == 1 && self.is_sole_voter()
     }
 
-    /// How far the log may be cut behind a durable snapshot; `hears` tells who was heard of lately.
+    /// The index through which the log can be compacted after a durable snapshot; `is_active` reports whether
+    /// a peer was recently active.
     pub(crate) fn compaction_index(
         &self,
         snapshot: u64,
@@ -422,7 +430,7 @@ impl Consensus {
         }
         let raft = &self.node.raft;
         let others = raft.prs().iter().filter(|(id, _)| **id != raft.id);
-        // Of one that a snapshot is on its way to, the driver tells the end in any case.
+        // A follower with a snapshot in flight counts as alive, since the driver always reports the transfer's outcome.
         let alive = others.filter(|(id, progress)| progress.pending_snapshot > 0 || is_active(**id));
         let slowest = alive.map(|(_, progress)| self.resume_index(progress)).min();
         let budget_index = self.log().compaction_index_for_budget(limits.log_bytes);
@@ -430,7 +438,8 @@ impl Consensus {
         compaction::compaction_index(snapshot, slowest, budget_index, limits.catch_up_entries)
     }
 
-    /// Behind which entry a follower goes on: behind what it has, or behind the snapshot that it gets.
+    /// The index after which replication to a follower resumes: its match index, or the index of the snapshot
+    /// it is sent.
     fn resume_index(&self, progress: &Progress) -> u64 {
         let base = self.log().base();
         if progress.matched >= base {
@@ -438,7 +447,8 @@ impl Consensus {
         } else if progress.pending_snapshot > 0 {
             progress.pending_snapshot
         } else {
-            // It is being asked, maybe behind a snapshot that it has by now; or it gets the next one.
+            // The follower is being probed, possibly after a snapshot it has just received; otherwise it gets
+            // the next snapshot.
             let saved = self.log().latest_snapshot().map_or(base, |(meta, _)| meta.index);
             let probed = progress.next_idx - 1;
             if probed < base { saved } else { saved.min(probed) }
@@ -463,7 +473,7 @@ fn raft_config(id: u64, applied: u64, limits: &Limits) -> Config {
         check_quorum: true,
         pre_vote: true,
         read_only_option: ReadOnlyOption::Safe,
-        // A follower that answers the writes forwarded through it wants to hear of the commit soon.
+        // A follower that replies to forwarded writes needs to learn of the commit promptly.
         skip_bcast_commit: false,
         batch_append: true,
         max_uncommitted_size: MAX_UNCOMMITTED_BYTES,

@@ -1,7 +1,7 @@
-//! The replica's part in changes of the membership: asking, applying, answering, and what becomes of those that left.
+//! Membership changes in the replica: proposing, applying, replying, and handling removed members.
 //!
-//! A member that has left stays and votes until a leader tells it that it is not needed any more, because all voters know
-//! of its removal: one that does not know counts votes by the membership of before.
+//! A removed member keeps running and voting until a leader notifies it that all voters know of its removal,
+//! because a voter that does not know still counts votes by the old membership.
 
 use crate::change::{self, ConfEntry, LeaderView};
 use crate::effect::{ChangeReply, Effect};
@@ -15,19 +15,19 @@ use crate::validate::DropReason;
 use raft::eraftpb::{Entry, Message, MessageType};
 use std::collections::BTreeMap;
 
-/// The context of a question that wants no answer; no round of reads gets there.
+/// Sequence number for a ReadIndex probe whose response is ignored; real read rounds never reach it.
 const PROBE_SEQUENCE: u64 = u64::MAX;
 
 #[derive(Default)]
 pub(crate) struct Reconfiguration {
-    /// Changes that wait for their answer.
+    /// Membership changes awaiting a reply.
     pending: Pending,
     ticks: u64,
-    /// When each other member was last heard.
+    /// The tick of the last message from each peer.
     last_contact: BTreeMap<u64, u64>,
-    /// When each member that left was last told so; no more than there are of them.
+    /// The tick at which each removed member was last notified; at most one entry per removed member.
     notified: BTreeMap<u64, u64>,
-    /// When a leader was last heard, or asked for.
+    /// The tick of the last message from a leader, or of the last probe for one.
     last_leader_contact: u64,
 }
 
@@ -38,12 +38,12 @@ impl Reconfiguration {
 }
 
 impl Replica {
-    /// This member has left the cluster, and may still be needed.
+    /// Whether this member has been removed; its vote may still be needed.
     pub(crate) fn is_removed(&self) -> bool {
         self.membership().removed.contains(&self.config.id)
     }
 
-    /// Whether another member was heard of within an election time-out.
+    /// Whether the peer sent a message within the last election timeout.
     pub(crate) fn is_peer_active(&self, id: u64) -> bool {
         let last_contact = self.changes.last_contact.get(&id);
         last_contact.is_some_and(|at| at + self.election_ticks() >= self.changes.ticks)
@@ -73,7 +73,7 @@ impl Replica {
         if change.removes() == Some(own)
             && let Some(next) = self.consensus.most_up_to_date_voter()
         {
-            // A leader does not remove itself: it hands on first, and the next one does it.
+            // A leader does not remove itself: it transfers leadership, and the new leader removes it.
             self.consensus.transfer(Some(next));
             return Err(ChangeError::NotLeader { leader: next });
         }
@@ -96,7 +96,7 @@ impl Replica {
         Ok(())
     }
 
-    /// A membership change is committed.
+    /// Applies a committed membership change.
     pub(crate) fn apply_change(&mut self, entry: &Entry) -> Result<(), FatalError> {
         let index = entry.index;
         let step = change::decode(entry).map_err(|source| FatalError::Entry { index, source })?;
@@ -127,7 +127,8 @@ impl Replica {
         Ok(())
     }
 
-    /// The entry at this index is applied; `own` is its sequence if it is a change that this life proposed.
+    /// Resolves pending changes once the entry at `index` is applied; `own` is its sequence number if this
+    /// incarnation proposed it.
     pub(crate) fn resolve_change(&mut self, index: u64, own: Option<u64>) {
         if self.changes.pending.len() == 0 {
             return;
@@ -141,7 +142,8 @@ impl Replica {
         }
     }
 
-    /// The state jumped to a snapshot, and perhaps to another membership.
+    /// After installing a snapshot, reports a possible membership change and fails the pending changes that
+    /// the snapshot skipped.
     pub(crate) fn resolve_skipped_changes(&mut self, index: u64) {
         self.effects.push(Effect::MembershipChanged);
         for id in self.changes.pending.drain_through(index) {
@@ -167,8 +169,9 @@ impl Replica {
         }
     }
 
-    /// Who is not led may have left without knowing it, or be needed no more: its message tells the others that it is
-    /// there, and they tell it. The message asks a leader for a read that nobody waits for, since that one changes no term.
+    /// Probes all peers. A member without a leader may have been removed, or may no longer be needed; the
+    /// probe prompts the leader to notify it. The probe is a dummy `MsgReadIndex`, because that does not
+    /// affect the term.
     fn probe_peers(&mut self) {
         let own = self.config.id;
         let context = Origin {
@@ -197,7 +200,7 @@ impl Replica {
         }
     }
 
-    /// A message was found good.
+    /// Records contact with the sender of a valid message.
     pub(crate) fn record_contact(&mut self, message: &Message) {
         if self.membership().contains(message.from) {
             self.changes.last_contact.insert(message.from, self.changes.ticks);
@@ -215,7 +218,7 @@ impl Replica {
         }
     }
 
-    /// A message was dropped. Its sender is told if it has left for ever, but once in an election time-out.
+    /// Handles a dropped message. If the sender has been removed, notifies it, at most once per election timeout.
     pub(crate) fn on_message_dropped(&mut self, from: u64, reason: Option<DropReason>) {
         if reason != Some(DropReason::Removed) || !self.consensus.may_notify_removed() {
             return;
@@ -228,7 +231,7 @@ impl Replica {
         }
     }
 
-    /// This member is needed no more: everybody who waits is answered, and that is the end.
+    /// Handles this member's final removal: fails all pending requests and stops the replica.
     pub(crate) fn on_removed(&mut self, by: u64) {
         tracing::warn!(by, "this member was removed from the cluster");
         for id in self.pending.expire(Millis::MAX) {

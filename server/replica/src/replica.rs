@@ -1,17 +1,17 @@
-//! One member of a cluster as a pure machine: inputs in, effects out, without a clock, a file, a thread or a lock.
+//! One cluster member as a pure state machine: inputs in, effects out, with no clocks, files, threads or locks.
 //!
 //! ```text
-//!   Propose, Message, Tick ──► raft ──► Persist { after: answers, messages } ──► the disk
+//!   Propose, Message, Tick ──► raft ──► Persist { send_after: Raft messages } ──► the disk
 //!                                                                                 │
-//!   events, answers ◄── keyspace ◄── committed entries ◄── Persisted ◄────────────┘
+//!   events, replies ◄── keyspace ◄── committed entries ◄── Persisted ◄────────────┘
 //! ```
 //!
-//! Whatever promises that something is on the disk travels inside the effect that writes it, so that a shell which obeys cannot send it
-//! too early. The order in which a shell carries out effects is all that it can get wrong, and the simulator checks that with disks that
-//! lose, tear and reorder.
+//! A message that acknowledges durability is carried inside the effect that performs the write, so a
+//! conforming driver cannot send it too early. A driver can only get the order of effects wrong, and the
+//! simulator checks that with disks that lose, tear and reorder writes.
 //!
-//! A request gets exactly one answer. What may have reached a leader is never proposed again: after a change of leaders the fate of such
-//! a write is unknown, and the client is told so.
+//! Every request gets exactly one reply. A proposal that may have reached a leader is never retried: after a
+//! leader change its outcome is unknown, and that is reported to the client.
 
 mod proposals;
 mod snapshots;
@@ -37,16 +37,16 @@ use berth_store::{Applied, Command, Kind, Store, StoreError, V3Write, View};
 use raft::eraftpb::{Entry, Message, MessageType};
 use std::sync::Arc;
 
-/// The sequence of what the replica proposes by itself; no request gets there.
+/// Sequence number of the replica's internal proposals; client requests never reach it.
 const INTERNAL_SEQUENCE: u64 = u64::MAX;
 
-/// One member: the keyspace, the Raft log and everybody who waits for either.
+/// One member: the keyspace, the Raft log, and the pending requests and watches.
 pub struct Replica {
     pub(crate) config: ReplicaConfig,
     pub(crate) consensus: Consensus,
     store: Store,
     pub(crate) applied: u64,
-    /// The highest level of the commands applied so far.
+    /// The highest feature level of the commands applied so far.
     level: u16,
     pub(crate) now: Millis,
     /// Proposals of this batch.
@@ -58,13 +58,13 @@ pub struct Replica {
     clock: ClusterClock,
     pub(crate) ticks_with_leader: TicksWithLeader,
     leases: Leases,
-    /// Rounds of reads that have waited for the end of a lease.
+    /// ReadIndex rounds that were deferred for a lease expiry and can now proceed.
     released_rounds: Vec<Message>,
     forwards: ForwardDedup,
     snapshots: SnapshotScheduler,
     /// The leader and term last reported.
     reported: (u64, u64),
-    /// The term that `clock`, `leases` and `forwards` belong to.
+    /// The term in which this member is leader; `clock`, `leases` and `forwards` are valid for this term only.
     leader_term: Option<u64>,
     pub(crate) effects: Vec<Effect>,
     pub(crate) stopped: bool,
@@ -79,8 +79,8 @@ impl std::fmt::Debug for Replica {
 }
 
 impl Replica {
-    /// A member that goes on from what its disk held. A single voter is a leader already; its first effects
-    /// come with the first [`Replica::flush`].
+    /// Creates a replica from the recovered state. A sole voter starts as leader; its first effects are
+    /// returned by the first [`Replica::flush`].
     pub fn new(config: ReplicaConfig, recovered: Recovered) -> Result<Replica, ReplicaError> {
         let (log, snapshot) = Log::recover(&config.voters, recovered)?;
         let consensus = Consensus::start(&config, log)?;
@@ -111,13 +111,13 @@ impl Replica {
         })
     }
 
-    /// Handles one input and gives everything there is to do.
+    /// Handles one input and returns the resulting effects.
     pub fn step(&mut self, input: Input, now: Millis) -> Vec<Effect> {
         self.queue(input, now);
         self.flush(now)
     }
 
-    /// Takes one input of a batch. Proposals queued before one [`Replica::flush`] share one write to the log.
+    /// Queues one input. Proposals queued before the same [`Replica::flush`] share one WAL write.
     pub fn queue(&mut self, input: Input, now: Millis) {
         self.advance(now);
         if self.stopped {
@@ -174,7 +174,8 @@ impl Replica {
                 self.consensus.report_snapshot(to, index, delivered);
             }
             Input::PeerDown { peer } => {
-                // What was taken before goes where it was meant to go; the driver gets back what cannot leave.
+                // Forward already queued proposals to the old leader first; the driver hands back any that
+                // cannot be sent.
                 self.propose_batch();
                 self.consensus.on_peer_down(peer, self.now);
             }
@@ -182,12 +183,12 @@ impl Replica {
         }
     }
 
-    /// When [`Replica::flush`] has to be called next, though there is no input.
+    /// When [`Replica::flush`] must next be called, even without input.
     pub fn next_wakeup(&self) -> Option<Millis> {
         self.consensus.next_campaign_at()
     }
 
-    /// Carries out what the queued inputs lead to and gives everything there is to do.
+    /// Processes the queued inputs and returns the resulting effects.
     pub fn flush(&mut self, now: Millis) -> Vec<Effect> {
         self.advance(now);
         if !self.stopped
@@ -199,7 +200,7 @@ impl Replica {
         std::mem::take(&mut self.effects)
     }
 
-    /// A consistent look at the keyspace as applied so far; cheap to take and to keep.
+    /// A consistent view of the applied keyspace; cheap to create and to hold.
     pub fn view(&self) -> View {
         self.store.view()
     }
@@ -209,34 +210,35 @@ impl Replica {
         &self.store
     }
 
-    /// Who leads, and how far the log has come.
+    /// The Raft status: leader, term and log indexes.
     pub fn status(&self) -> Status {
         self.consensus.status(self.applied)
     }
 
-    /// Commands up to this [`berth_store::Kind::level`] are known to all members, those included that nobody can ask now: what
-    /// is applied so far proves it.
+    /// The highest [`berth_store::Kind::level`] that all members support, including unreachable ones, as
+    /// implied by the applied entries.
     pub fn level(&self) -> u16 {
         self.level
     }
 
-    /// Cluster time in milliseconds, while this member leads and lets none pass.
+    /// Cluster time in milliseconds, if this member is the leader and the clock is paused.
     pub fn paused_cluster_time(&self) -> Option<u64> {
         self.leader_term?;
         self.clock.paused_time(self.store.cluster_ms())
     }
 
-    /// The membership as applied so far; empty in a member that joins and has not heard of itself.
+    /// The applied membership; empty on a joining member until it applies its own addition.
     pub fn membership(&self) -> &Membership {
         self.consensus.membership()
     }
 
-    /// Requests that wait for an answer.
+    /// The number of pending requests.
     pub fn pending_requests(&self) -> usize {
         self.pending.len() + self.reads.len() + self.changes.waiting()
     }
 
-    /// A member whose disk or process stood still does not hold its clients' silence against their leases.
+    /// Advances the local time. The lease clock's step is capped, so that a disk or process stall does not
+    /// expire clients' leases.
     fn advance(&mut self, now: Millis) {
         let elapsed = now.saturating_sub(self.now);
         self.leases.advance(elapsed.min(2 * self.config.limits.tick_ms));
@@ -289,7 +291,7 @@ impl Replica {
             .add(id, query, self.now + self.config.limits.request_timeout_ms);
     }
 
-    /// What belongs to one term of leadership ends with it.
+    /// Resets the per-term leader state when leadership changes.
     fn sync_leadership(&mut self) {
         let leader_term = self.consensus.is_leader().then(|| self.consensus.term());
         if leader_term != self.leader_term {
@@ -300,7 +302,8 @@ impl Replica {
             self.released_rounds.clear();
             let ticks_with_leader = std::mem::take(&mut self.ticks_with_leader);
             if leader_term.is_some() {
-                // The last entry begins the term. One before it that is not applied may have begun a lease a moment ago.
+                // The last entry is the new term's empty entry. An unapplied entry before it may have only
+                // just started a TTL.
                 if self.status().last <= self.applied + 1 {
                     let elapsed = ticks_with_leader.millis(self.config.limits.tick_ms);
                     self.clock.start(self.store.cluster_ms(), elapsed, self.now);
@@ -331,7 +334,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Proposes an expiry if a key is due; true if there is something new to do.
+    /// Proposes an expiry if a key is due; returns true if it did.
     fn propose_expiry(&mut self) -> bool {
         if self.leader_term.is_none() {
             return false;
@@ -452,7 +455,7 @@ impl Replica {
         }));
     }
 
-    /// The Raft index and term for answers.
+    /// The applied index and term to include in replies.
     fn position(&self) -> (u64, u64) {
         (self.applied, self.consensus.term())
     }

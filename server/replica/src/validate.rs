@@ -1,5 +1,5 @@
-//! What may reach Raft from another member. raft-rs 0.7 panics on several messages that no honest member sends;
-//! whatever is refused here is dropped, as the network might have done.
+//! Validates peer messages before they reach Raft. raft-rs 0.7 panics on several messages that a correct
+//! member never sends. Invalid messages are dropped, as if lost by the network.
 
 use crate::entry;
 use crate::leases::LEASE_QUERY_BYTES;
@@ -9,13 +9,13 @@ use crate::ready;
 use raft::Storage as _;
 use raft::eraftpb::{EntryType, Message, MessageType};
 
-/// A term this far ahead is not one that elections lead to; taking it would exhaust the number.
+/// Maximum accepted term increase. Elections never cause a larger jump, and accepting one could overflow the term.
 const MAX_TERM_JUMP: u64 = 1 << 20;
 
-/// Contexts are made by this crate and by Raft (the reason of a campaign), and are all shorter than this.
+/// Message contexts come from this crate or from Raft (the campaign type), and are all shorter than this.
 const MAX_CONTEXT_BYTES: usize = 32;
 
-/// What the message is held against.
+/// The receiver's state that a message is validated against.
 pub(crate) struct Receiver<'a> {
     pub(crate) id: u64,
     pub(crate) log: &'a Log,
@@ -23,9 +23,9 @@ pub(crate) struct Receiver<'a> {
     pub(crate) commit: u64,
     pub(crate) last: u64,
     pub(crate) is_leader: bool,
-    /// The leader it follows, 0 if unknown.
+    /// The current leader, or 0 if unknown.
     pub(crate) leader: u64,
-    /// Raft can stand for election now without a panic.
+    /// Whether Raft can campaign now without panicking.
     pub(crate) may_campaign: bool,
     pub(crate) membership: &'a Membership,
 }
@@ -34,7 +34,7 @@ pub(crate) struct Receiver<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DropReason {
     Address,
-    /// The sender has left the cluster for ever.
+    /// The sender was permanently removed from the cluster.
     Removed,
     Kind,
     Term,
@@ -45,7 +45,7 @@ pub(crate) enum DropReason {
     NotLeader,
 }
 
-/// Whether the message may be stepped.
+/// Checks that the message is safe to pass to Raft.
 pub(crate) fn check(message: &Message, receiver: &Receiver<'_>) -> Result<(), DropReason> {
     require(
         message.to == receiver.id && message.from != receiver.id,
@@ -103,9 +103,9 @@ fn require(condition: bool, otherwise: DropReason) -> Result<(), DropReason> {
     if condition { Ok(()) } else { Err(otherwise) }
 }
 
-/// Who is not known here may have been added meanwhile, and this member has to follow it or vote for it to learn of that:
-/// so a stranger may lead and stand for election, and do nothing else. A member that has left may do nothing but hand on
-/// the leadership that it held.
+/// An unknown sender may be a newly added member, which this member must follow or vote for to learn of the
+/// addition; so only its leader messages and vote requests are accepted. A removed member may only transfer
+/// its leadership.
 fn check_sender(kind: MessageType, from: u64, receiver: &Receiver<'_>) -> Result<(), DropReason> {
     let is_transfer = kind == MessageType::MsgTimeoutNow && from == receiver.leader;
     require(
@@ -124,7 +124,7 @@ fn check_sender(kind: MessageType, from: u64, receiver: &Receiver<'_>) -> Result
     require(is_transfer || allowed, DropReason::Address)
 }
 
-/// Raft takes term 0 for a message of its own; from outside only a read that asks the leader carries none.
+/// Raft treats term 0 as a local message; from a peer, only `MsgReadIndex` has no term.
 fn check_term(kind: MessageType, message: &Message, receiver: &Receiver<'_>) -> Result<(), DropReason> {
     if kind == MessageType::MsgReadIndex {
         return require(message.term == 0, DropReason::Term);
@@ -134,7 +134,7 @@ fn check_term(kind: MessageType, message: &Message, receiver: &Receiver<'_>) -> 
 }
 
 fn check_append(message: &Message, receiver: &Receiver<'_>) -> Result<(), DropReason> {
-    // Raft gives places beyond its log the term 0, and would find that an entry of such a term is there.
+    // Raft reports term 0 for indexes beyond its log, so a `log_term` of 0 would falsely match.
     require((message.index == 0) == (message.log_term == 0), DropReason::Index)?;
     let mut term = message.log_term.max(1);
     let mut index = message.index;
@@ -148,14 +148,14 @@ fn check_append(message: &Message, receiver: &Receiver<'_>) -> Result<(), DropRe
         index = entry.index;
         term = entry.term;
     }
-    // What is committed here is in every later leader's log, so the entry it appends behind cannot be of an older term.
-    // Raft would search for such a term below the start of the log.
+    // Every later leader has the locally committed entries, so the entry preceding its append cannot have an
+    // older term. Raft would search for such a term before the start of the log.
     let committed = receiver.log.term(receiver.commit).unwrap_or(0);
     let behind = message.index >= receiver.commit && message.log_term < committed;
     require(message.term < receiver.term || !behind, DropReason::Index)
 }
 
-/// The membership must be one that Raft can go on from, with this member in it.
+/// The snapshot's membership must be valid and include this member.
 fn check_snapshot(message: &Message, receiver: &Receiver<'_>) -> Result<(), DropReason> {
     let meta = message.snapshot.as_ref().and_then(ready::parse_snapshot_meta);
     let meta = meta.ok_or(DropReason::Snapshot)?;
@@ -166,8 +166,8 @@ fn check_snapshot(message: &Message, receiver: &Receiver<'_>) -> Result<(), Drop
     )
 }
 
-/// A forwarded write. It names the term in which its sender followed this leader, so a copy that arrives in another
-/// term is dropped; within the term the leader knows what it took already.
+/// Validates a forwarded proposal. It carries the sender's term, so a duplicate arriving in another term is
+/// dropped; within a term the leader deduplicates.
 fn check_forward(message: &Message, receiver: &Receiver<'_>) -> Result<(), DropReason> {
     require(
         receiver.is_leader && message.term == receiver.term,
@@ -180,7 +180,7 @@ fn check_forward(message: &Message, receiver: &Receiver<'_>) -> Result<(), DropR
     require(valid && !message.entries.is_empty(), DropReason::Entries)
 }
 
-/// The name of a round, and maybe its questions about leases.
+/// Validates a ReadIndex message: a request context, optionally followed by lease queries.
 fn check_read(message: &Message) -> Result<(), DropReason> {
     let context = match message.entries.as_slice() {
         [context] => context,
@@ -219,7 +219,7 @@ mod tests {
             snapshot: None,
             entries,
         };
-        let (log, _) = Log::recover(&[1, 2, 3], recovered).expect("a sound log");
+        let (log, _) = Log::recover(&[1, 2, 3], recovered).expect("a valid log");
         let mut membership = Membership::bootstrap(&[1, 2, 3]);
         membership.removed.insert(8);
         let receiver = Receiver {

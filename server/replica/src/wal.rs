@@ -1,8 +1,8 @@
-//! The durable log of a member without its IO: the bytes of records, the order in which files are written, made durable,
-//! named and removed, and what is read back after whatever a crash left.
+//! The write-ahead log (WAL), independent of I/O: the record format, the order in which files are written,
+//! synced, renamed and removed, and crash recovery.
 //!
-//! Everything here works on [`Files`]. The node gives it a file system, the simulator a disk that loses, tears and
-//! reorders what was not synced: both run this very code.
+//! All I/O goes through [`Files`]. The node supplies a real file system, the simulator a disk that loses,
+//! tears and reorders unsynced writes; both run this same code.
 
 mod error;
 mod files;

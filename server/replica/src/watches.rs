@@ -1,16 +1,16 @@
-//! The open watches of this member: what the keyspace's registry says, as effects.
+//! This member's open v2 watches: converts the results of the store's watch registry into effects.
 
 use crate::effect::Effect;
 use berth_store::{Applied, Key, RegisterOutcome, Store, WatchId, Watches};
 
-/// Where answers stand in the log.
+/// The applied index and term reported in responses.
 #[derive(Clone, Copy)]
 pub(crate) struct Position {
     pub(crate) applied: u64,
     pub(crate) term: u64,
 }
 
-/// What a client wants to watch.
+/// The parameters of a watch.
 pub(crate) struct WatchRequest {
     pub(crate) id: WatchId,
     pub(crate) key: Key,
@@ -25,7 +25,7 @@ pub(crate) struct WatchTable {
 }
 
 impl WatchTable {
-    /// Scans the history and registers in one step, so that no event falls between.
+    /// Scans the history and registers the watch atomically, so that no event is missed.
     pub(crate) fn open(
         &mut self,
         request: WatchRequest,
@@ -65,7 +65,8 @@ impl WatchTable {
         }));
     }
 
-    /// After the state jumped ahead (`seen` was its index before): what each watch missed, or that it cannot be known.
+    /// After a snapshot is installed, sends each watch its events since `previous_index`, or clears the watch
+    /// if they are no longer in the history.
     pub(crate) fn catch_up(&mut self, previous_index: u64, store: &Store, effects: &mut Vec<Effect>) {
         for (id, outcome) in self.open.catch_up(previous_index, store) {
             self.push_events(id, outcome, store, effects);

@@ -1,5 +1,6 @@
-//! Leases and the clocks of the members: only the time in which there is a leader counts. A member
-//! knows no wall clock, so setting one can change nothing; its own clock may begin anywhere, and that of a follower may leap.
+//! Tests of lease expiry and member clocks: only time with a leader counts. Members never read the wall
+//! clock, so setting it has no effect; a member's own clock may start at any value, and a follower's may
+//! jump.
 
 use berth_replica::{
     Effect, Input, LeaseQuery, Limits, Message, Recovered, Replica, ReplicaConfig, RequestId, Role,
@@ -8,23 +9,23 @@ use berth_store::{Caller, Key, Kind, Put, V3Command, V3Write, WatchId};
 use std::collections::{BTreeMap, VecDeque};
 
 const MEMBERS: u64 = 3;
-/// True milliseconds of a run.
+/// Duration of a run in simulated milliseconds.
 const RUN_MS: u64 = 60_000;
 const TICK_MS: u64 = 100;
-/// An expiry is proposed at the first tick at which its key is due.
+/// Maximum expiry delay: an expiry is proposed at the first tick at which its key is due.
 const MAX_EXPIRY_DELAY_MS: u64 = 2 * TICK_MS;
 const HOUR_MS: u64 = 3_600_000;
-/// A lease of v3, and the ticks that it lives.
+/// The ID of the v3 test lease, and its TTL in ticks.
 const LEASE: i64 = 7;
 const LEASE_TICKS: u64 = 20;
 
 struct Machine {
     replica: Replica,
-    /// What its clock shows beside the time since the beginning.
+    /// The offset of this member's clock from simulated time.
     clock_offset: u64,
-    /// Index, action and key of all events, with the true time.
+    /// Index, action, key and simulated time of each event.
     events: Vec<(u64, &'static str, String, u64)>,
-    /// For each read of a lease of v3 that was answered: whether the lease was there.
+    /// For each completed v3 lease read: whether the lease existed.
     renewals: Vec<bool>,
 }
 
@@ -49,7 +50,7 @@ impl Cluster {
                 },
                 Recovered::default(),
             )
-            .expect("a sound start"),
+            .expect("the replica starts"),
             clock_offset: clock_offset(id),
             events: Vec::new(),
             renewals: Vec::new(),
@@ -73,7 +74,7 @@ impl Cluster {
         cluster
     }
 
-    /// Steps an input; what is to be written counts as written at once.
+    /// Steps an input; disk writes complete immediately.
     fn step(&mut self, id: u64, input: Input) {
         let Some(machine) = self.machines.get_mut(&id) else {
             return;
@@ -104,7 +105,7 @@ impl Cluster {
         }
     }
 
-    /// A tick of every member, and all messages that follow from it.
+    /// Ticks every member and delivers all resulting messages.
     fn tick(&mut self) {
         self.true_ms += TICK_MS;
         for id in 1..=MEMBERS {
@@ -134,7 +135,7 @@ impl Cluster {
             }
             self.tick();
         }
-        panic!("nobody leads");
+        panic!("no leader was elected");
     }
 
     fn put(&mut self, leader: u64, key: &str, ttl: u64) {
@@ -147,17 +148,17 @@ impl Cluster {
     }
 }
 
-/// What a run does to the clocks.
+/// Clock behaviour during a run.
 #[derive(Clone, Copy, PartialEq)]
 enum Clocks {
-    /// All show the true time.
+    /// All clocks show the simulated time.
     Accurate,
-    /// Each begins anywhere, and those of followers leap ahead by hours again and again.
+    /// Each clock starts at a random value, and followers' clocks repeatedly jump ahead by hours.
     Skewed,
 }
 
-/// A run with writes and changes of the leader, the same for the same seed. Gives the members, and when each key was written
-/// with how many milliseconds to live.
+/// A deterministic run with writes and leader changes. Returns the cluster, and each key's write time and TTL
+/// in milliseconds.
 fn run(seed: u64, clocks: Clocks) -> (Cluster, BTreeMap<String, (u64, u64)>) {
     let mut random = fastrand::Rng::with_seed(seed);
     let offsets: Vec<u64> = (0..=MEMBERS).map(|_| random.u64(..1 << 44)).collect();
@@ -236,7 +237,7 @@ fn keys_expire_on_time_under_a_stable_leader() {
     }
 }
 
-/// The test above measures something: a leader's clock is what the others follow.
+/// Control for the previous test: expiry on all members follows the leader's clock.
 #[test]
 fn keys_do_not_expire_while_the_leader_clock_is_frozen() {
     let mut cluster = Cluster::new(2, |id| id << 30);
@@ -263,7 +264,7 @@ fn keys_do_not_expire_while_the_leader_clock_is_frozen() {
     assert_eq!(expired(&cluster), 3, "at each of the members");
 }
 
-/// As where the disk of the leader is full: nobody can renew a key, and none may go for that.
+/// Models a full disk on the leader: keys cannot be renewed, so they must not expire.
 #[test]
 fn nothing_expires_while_it_cannot_be_renewed() {
     let mut cluster = Cluster::new(3, |id| id << 30);
@@ -280,14 +281,15 @@ fn nothing_expires_while_it_cannot_be_renewed() {
     assert_eq!((expired(&cluster), cluster.leader()), (0, Some(leader)));
     assert!(cluster.machines[&leader].replica.paused_cluster_time().is_some());
     cluster.step(leader, Input::Renewals { possible: true });
-    // What was left of its life, and no more.
+    // The key expires after exactly its remaining TTL.
     ticks(&mut cluster, 29);
     assert_eq!(expired(&cluster), 0);
     ticks(&mut cluster, 3);
     assert_eq!(expired(&cluster), 3, "at each of the members");
 }
 
-/// For how long a key of five seconds outlives a leader that dies three seconds after the write, without the election.
+/// Writes a key with a 5 s TTL and kills the leader 3 s later. Returns the time from the next election to the
+/// key's expiry.
 fn remaining_ttl_after_failover(seed: u64, prepare: impl Fn(&mut Cluster)) -> u64 {
     let mut cluster = Cluster::new(seed, |id| id << 30);
     let leader = cluster.await_leader();
@@ -321,7 +323,7 @@ fn new_leader_does_not_count_time_when_renewals_were_impossible() {
 }
 
 impl Cluster {
-    /// One with the lease, its leader and a follower.
+    /// Returns a cluster with the test lease granted, its leader and a follower.
     fn with_lease() -> (Cluster, u64, u64) {
         let mut cluster = Cluster::new(1, |_| 0);
         let leader = cluster.await_leader();
@@ -357,13 +359,13 @@ impl Cluster {
         self.step(at, Input::LeaseRead { id, query });
     }
 
-    /// Ticks until the lease has ended.
+    /// Ticks until the lease expires; returns the number of ticks.
     fn ticks_until_lease_expires(&mut self, at: u64) -> u64 {
         let ticks = (1..100).find(|_| {
             self.tick();
             self.machines[&at].replica.store().v3().lease(LEASE).is_none()
         });
-        ticks.expect("the lease ends")
+        ticks.expect("the lease expires")
     }
 }
 
@@ -385,7 +387,7 @@ fn lease_with_a_proposed_expiry_is_not_reported_as_renewed() {
     (0..LEASE_TICKS).for_each(|_| cluster.tick());
     cluster.true_ms += TICK_MS;
     cluster.step(leader, Input::Tick);
-    // The entry is slow; heartbeats, which confirm a round, are not.
+    // Delay the expiry entry, but not the heartbeats that confirm a ReadIndex round.
     let slow = std::mem::take(&mut cluster.in_flight);
     assert!(slow.iter().any(|message| !message.entries.is_empty()));
     cluster.renew(follower);
@@ -399,7 +401,7 @@ fn lease_with_a_proposed_expiry_is_not_reported_as_renewed() {
     );
 }
 
-/// etcd-io/etcd#15247.
+/// Regression test for etcd-io/etcd#15247.
 #[test]
 fn leader_stall_does_not_expire_a_lease() {
     let (mut cluster, leader, _) = Cluster::with_lease();

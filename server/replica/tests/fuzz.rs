@@ -1,4 +1,4 @@
-//! Messages that no honest member sends: whatever decodes is refused or stepped, and never ends the process.
+//! Fuzzes peer messages: any message that decodes is either rejected or stepped, and never causes a panic.
 
 #![allow(
     clippy::unwrap_used,
@@ -18,7 +18,7 @@ use raft::eraftpb::{ConfState, Snapshot, SnapshotMetadata};
 
 const VOTERS: [u64; 3] = [1, 2, 3];
 
-/// A cluster is made anew after so many strange messages: states grow odd, but not for ever.
+/// The cluster is recreated after this many fuzzed messages, so that it does not stay stuck in an odd state.
 const ROUNDS_PER_CLUSTER: u64 = 200;
 
 fn member(id: u64, incarnation: u64) -> Replica {
@@ -36,12 +36,12 @@ fn member(id: u64, incarnation: u64) -> Replica {
     Replica::new(config, Recovered::default()).unwrap()
 }
 
-/// Three members on a network that loses nothing, and everything that they sent each other.
+/// Three members on a lossless network, with a record of all messages sent.
 struct Cluster {
     members: Vec<Replica>,
     now: u64,
     sent: Vec<Message>,
-    /// Members that said they cannot go on.
+    /// The number of fatal errors reported by members.
     fatal_errors: u64,
     incarnations: u64,
 }
@@ -66,7 +66,7 @@ impl Cluster {
         self.members[at] = member(VOTERS[at], self.incarnations);
     }
 
-    /// One input to one member; gives the messages it sends. What it asks its disk for is done at once.
+    /// Steps one input on one member and returns the messages it sends. Disk writes complete immediately.
     fn input(&mut self, at: usize, input: Input) -> Vec<Message> {
         let mut out = Vec::new();
         let mut inputs = vec![input];
@@ -112,7 +112,8 @@ impl Cluster {
         out
     }
 
-    /// Lets messages and the answers to them arrive, up to a bound: confused members may talk for ever.
+    /// Delivers messages and their responses, up to a limit: members in an inconsistent state may exchange
+    /// messages forever.
     fn run(&mut self, messages: Vec<Message>) {
         let mut waiting = std::collections::VecDeque::from(messages);
         for _ in 0..200 {
@@ -132,7 +133,7 @@ impl Cluster {
         }
     }
 
-    /// An election, writes and reads through each member.
+    /// Runs an election, then writes and reads through each member.
     fn run_workload(&mut self) {
         for round in 0..60 {
             self.tick();
@@ -169,13 +170,13 @@ fn deliver(message: Message) -> Input {
     }
 }
 
-/// Real messages of every kind that members send.
+/// Valid messages of every type that members send.
 fn valid_messages() -> Vec<Message> {
     let mut cluster = Cluster::new();
     cluster.run_workload();
     assert_eq!(cluster.fatal_errors, 0);
     let mut messages = cluster.sent;
-    // Those with content are worth more than the heartbeats.
+    // Deduplicate, so that heartbeats do not outnumber messages with entries.
     messages.sort_by_key(|message| (message.msg_type, message.entries.len(), message.index));
     messages.dedup_by_key(|message| (message.msg_type, message.entries.len(), message.index % 7));
     let mut snapshot = Message {
@@ -222,7 +223,7 @@ fn some_bytes(noise: &mut Noise, bound: usize) -> Vec<u8> {
     (0..noise.below(bound)).map(|_| noise.byte()).collect()
 }
 
-/// Changes one field in a way that a confused or hostile member might.
+/// Mutates one field, as a buggy or malicious member might.
 fn mutate_message(noise: &mut Noise, message: &mut Message, others: &[Message]) {
     match noise.below(17) {
         0 => message.term = near(noise, message.term),
@@ -263,7 +264,7 @@ fn mutate_entry(noise: &mut Noise, message: &mut Message) {
     }
 }
 
-/// Mostly to and from members, of a term and a place in the log that count: others are dropped at the first look.
+/// Usually gives the message a valid sender, receiver, term and index; otherwise validation would drop it right away.
 fn make_plausible(noise: &mut Noise, message: &mut Message, cluster: &Cluster) {
     if noise.once_in(50) {
         (message.from, message.to) = (noise.edge(), noise.edge());
@@ -307,7 +308,7 @@ fn mutated_messages_never_cause_a_panic() {
         let messages = cluster.input(at, deliver(message));
         responses += messages.len() as u64;
         if noise.once_in(8) {
-            // Some of what members answer reaches the others, and time goes on.
+            // Deliver some of the responses and advance time.
             cluster.run(messages);
         }
         if noise.once_in(16) {
@@ -320,7 +321,7 @@ fn mutated_messages_never_cause_a_panic() {
             cluster.run_workload();
         }
     }
-    println!("{responses} answers, {to_leaders} messages to leaders, {fatal_errors} members ended");
+    println!("{responses} responses, {to_leaders} messages to leaders, {fatal_errors} fatal errors");
     assert!(responses > rounds(ROUNDS) / 50 && to_leaders > rounds(ROUNDS) / 50);
 }
 
@@ -371,7 +372,7 @@ fn arbitrary_bytes_never_panic_a_decoder_or_a_member() {
             cluster.run_workload();
         }
     }
-    println!("{stepped} decoded, {} members ended", cluster.fatal_errors);
+    println!("{stepped} decoded, {} fatal errors", cluster.fatal_errors);
     assert!(stepped > rounds(ROUNDS) / 10, "only {stepped} decoded");
 }
 
@@ -389,7 +390,7 @@ fn entry_and_message_size_limits_are_enforced() {
             ..Message::default()
         })
     };
-    // What stands around the bytes is as long as at the limit.
+    // Measure the encoding overhead just below the limit, where it is the same as at the limit.
     let largest_entry = 2 * MAX_ENTRY_BYTES - 64 - entry(MAX_ENTRY_BYTES - 64).len();
     let largest_message = 2 * MAX_MESSAGE_BYTES - 64 - message(MAX_MESSAGE_BYTES - 64).len();
     for (delta, accepted) in [(-1, true), (0, true), (1, false)] {

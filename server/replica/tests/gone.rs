@@ -1,10 +1,10 @@
-//! A leader whose process is gone is replaced long before the time-out, and one that lives keeps its office.
+//! A leader whose process has died is replaced long before the election timeout, and a live leader is not deposed.
 
 use berth_replica::{Effect, Input, Limits, Millis, Recovered, Replica, ReplicaConfig, RequestId, Role};
 use berth_store::{Key, Kind, Put};
 use std::collections::{BTreeSet, VecDeque};
 
-/// Members 1 to 3 with a network and disks that take no time.
+/// Members 1 to 3 with a zero-latency network and disks.
 struct Members {
     replicas: Vec<Replica>,
     now: Millis,
@@ -12,7 +12,7 @@ struct Members {
 }
 
 impl Members {
-    /// Members with a leader; gives its id.
+    /// Creates the members and elects a leader; also returns the leader's ID.
     fn elected() -> (Members, u64) {
         let replica = |id| {
             let config = ReplicaConfig {
@@ -22,7 +22,7 @@ impl Members {
                 seed: 1,
                 limits: Limits::default(),
             };
-            Replica::new(config, Recovered::default()).expect("a sound start")
+            Replica::new(config, Recovered::default()).expect("the replica starts")
         };
         let mut members = Members {
             replicas: (1..=3).map(replica).collect(),
@@ -59,7 +59,7 @@ impl Members {
         }
     }
 
-    /// Time goes by: ticks, and what the members asked to be woken for.
+    /// Advances time, delivering ticks and requested wakeups.
     fn advance(&mut self, millis: Millis) {
         for _ in 0..millis {
             self.now += 1;
@@ -68,7 +68,7 @@ impl Members {
                 if self.now.is_multiple_of(Limits::default().tick_ms) {
                     self.step(id, Input::Tick);
                 } else if self.replicas[at].next_wakeup().is_some_and(|due| due <= self.now) {
-                    // Any input would do; this one says nothing.
+                    // A no-op input, just to trigger a flush.
                     self.step(id, Input::PeerDown { peer: 0 });
                 }
             }
@@ -163,7 +163,7 @@ fn write_queued_before_the_leader_down_report_is_not_rejected() {
     follower.queue(write, members.now);
     follower.queue(Input::PeerDown { peer: leader }, members.now);
     let effects = follower.flush(members.now);
-    // It leaves for the old leader; the driver knows that it does not arrive, and gives it back.
+    // The write is forwarded to the old leader; the driver sees that it cannot be sent and hands it back.
     assert!(!effects.iter().any(|effect| matches!(effect, Effect::Reply(_))));
     assert_eq!(follower.pending_requests(), 1);
 }

@@ -1,4 +1,4 @@
-//! Changes of the membership asked of a replica: what it answers, when, and how often.
+//! Tests of membership change requests: the replies, their timing, and that there is exactly one.
 
 use berth_replica::{
     Change, ChangeError, Effect, Input, Limits, Member, Membership, Persist, Recovered, Replica,
@@ -18,10 +18,10 @@ fn replica_with(id: u64, voters: &[u64], recovered: Recovered, limits: Limits) -
         seed: 1,
         limits,
     };
-    Replica::new(config, recovered).expect("a sound start")
+    Replica::new(config, recovered).expect("the replica starts")
 }
 
-/// Steps an input; what is to be written counts as written at once. Gives all other effects, and the writes.
+/// Steps an input; disk writes complete immediately. Returns the other effects and the writes.
 fn step(replica: &mut Replica, input: Input) -> (Vec<Effect>, Vec<Persist>) {
     let (mut effects, mut writes, mut inputs) = (Vec::new(), Vec::new(), vec![input]);
     while let Some(input) = inputs.pop() {
@@ -56,7 +56,7 @@ fn change_replies(effects: &[Effect]) -> Vec<(u64, Result<(), ChangeError>)> {
     effects.iter().filter_map(to_reply).collect()
 }
 
-/// The only member of a cluster, which leads.
+/// The leader of a single-member cluster.
 fn single_member_leader() -> Replica {
     let mut replica = replica(1, &[1], Recovered::default());
     step(&mut replica, Input::Tick);
@@ -163,7 +163,7 @@ fn restart_infers_that_all_changes_but_the_last_are_committed() {
             .flatten()
             .flat_map(|write| write.entries),
     );
-    // A voter of two, so that it does not lead by itself and commit all of them.
+    // Use two voters, so that the member cannot elect itself and commit all the entries.
     let recovered = Recovered {
         entries,
         ..Recovered::default()
@@ -201,7 +201,7 @@ fn removed_member_fails_pending_requests_and_stops() {
     let mut follower = replica(2, &[1, 2, 3], Recovered::default());
     let put = Put::file(Key::parse("/a").expect("a key"), b"x".to_vec());
     let id = RequestId(1);
-    // In one batch with the news, so that nobody has refused it yet.
+    // Queue the requests in the same batch as the removal, so that they have not been rejected yet.
     follower.queue(
         Input::Propose {
             id,
@@ -223,7 +223,8 @@ fn removed_member_fails_pending_requests_and_stops() {
     assert!(follower.step(Input::Tick, 0).is_empty());
 }
 
-/// What was written once proves that all members know it: after a restart too, and to a member that gets a snapshot only.
+/// A committed command proves that all members support its feature level. The level must survive a restart
+/// and reach a member that only receives a snapshot.
 #[test]
 fn feature_level_tracks_committed_commands_and_is_stored_in_snapshots() {
     let limits = Limits {
@@ -255,7 +256,7 @@ fn feature_level_tracks_committed_commands_and_is_stored_in_snapshots() {
     });
     let (meta, store) = saved.expect("a snapshot");
     assert_eq!(meta.level, 2);
-    assert_eq!(store.level(), 1, "the state does not tell");
+    assert_eq!(store.level(), 1, "the level cannot be derived from the state");
     let recovered = Recovered {
         snapshot: Some((meta, store)),
         ..Recovered::default()

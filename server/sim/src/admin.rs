@@ -1,4 +1,4 @@
-//! Who changes the membership: members that join, are promoted, removed and replaced, and leaders that hand on.
+//! The simulated administrator: adds, promotes, removes and replaces members, and transfers leadership.
 
 use crate::invariants::{CheckResult, Invariant, require};
 use crate::member::Member;
@@ -10,33 +10,33 @@ use berth_replica::{
 };
 use std::collections::BTreeMap;
 
-/// Requests of clients have lower numbers.
+/// First request ID for membership changes; client requests use lower IDs.
 const FIRST_ID: u64 = 1 << 40;
-/// Members of one run, with those that left.
+/// Maximum members in one run, including removed ones.
 const MAX_TOTAL_MEMBERS: usize = 12;
-/// Members at a time.
+/// Maximum members at any one time.
 const MAX_MEMBERS: usize = 6;
-/// A member starts so long after it was added, at most.
+/// Maximum delay between adding a member and starting it.
 const MAX_START_DELAY_US: u64 = 500_000;
 
-/// The administrator and what was asked for.
+/// The administrator's state and pending requests.
 #[derive(Debug)]
 pub(crate) struct Admin {
     prng: Prng,
     gap_us: u64,
     next: u64,
-    /// Requests without an answer.
+    /// Requests awaiting a reply.
     pending: BTreeMap<u64, PendingChange>,
-    /// Members that certainly were not added.
+    /// IDs of members whose addition was definitely rejected.
     pub(crate) rejected: Vec<u64>,
 }
 
 #[derive(Debug)]
 struct PendingChange {
-    /// Whom.
+    /// The member that the request was sent to.
     member: u64,
     change: Change,
-    /// How far the learner and the leader had come.
+    /// The learner's last synced index and the leader's applied index at the time of the request.
     learner_index: u64,
     leader_index: u64,
 }
@@ -53,14 +53,14 @@ impl Admin {
         }
     }
 
-    /// Whether a member owes an answer.
+    /// Whether a request to this member is pending.
     pub(crate) fn waits_for(&self, member: u64) -> bool {
         self.pending.values().any(|request| request.member == member)
     }
 }
 
 impl World {
-    /// The administrator's turn.
+    /// Performs one administrator action and schedules the next.
     pub(crate) fn administer(&mut self) -> CheckResult {
         if self.faults_stopped {
             return Ok(());
@@ -83,7 +83,7 @@ impl World {
         self.request_change(at, change)
     }
 
-    /// A member to ask, as a rule the leader.
+    /// Picks the member to send a request to, usually the leader.
     fn pick_admin_target(&mut self) -> Option<usize> {
         let up: Vec<usize> = (0..self.members.len())
             .filter(|at| self.members[*at].is_up() && self.members[*at].paused_until <= self.now)
@@ -187,22 +187,22 @@ impl World {
             require(
                 self.oracle.has_committed(&request.change),
                 Invariant::Answer,
-                || format!("{request:?} is answered as made"),
+                || format!("{request:?} was acknowledged but not committed"),
             )?;
             let promotes = matches!(request.change, Change::Promote { .. } | Change::Replace { .. });
             let enough = request.learner_index * 100 + 100 >= request.leader_index * 90;
             require(!promotes || enough, Invariant::Membership, || {
-                format!("a learner far behind has a vote: {request:?}")
+                format!("a lagging learner was promoted: {request:?}")
             })?;
         }
         self.resolve_learner_add(&request.change, applied);
         Ok(())
     }
 
-    /// A new member is started unless it certainly was not added.
+    /// Starts a new member unless its addition was definitely rejected.
     fn resolve_learner_add(&mut self, change: &Change, applied: Option<bool>) {
         let Change::AddLearner(meta) = change else { return };
-        // Without an address it is not a newcomer, but asked for to be refused.
+        // An addition without peer URLs is a deliberately invalid request, not a new member.
         if meta.peer_urls.is_empty() {
             return;
         }
@@ -220,7 +220,7 @@ impl World {
         self.schedule(delay, at, SimEvent::Start { generation: life });
     }
 
-    /// A member stops: nobody hears of what it was asked.
+    /// Drops the pending requests of a crashed member; their outcome is unknown.
     pub(crate) fn abandon_changes(&mut self, member: u64) {
         let (abandoned, pending) = std::mem::take(&mut self.admin.pending)
             .into_iter()
@@ -238,7 +238,7 @@ impl World {
         require(
             self.oracle.membership().removed.contains(&to),
             Invariant::Membership,
-            || format!("member {by} takes member {to} for removed"),
+            || format!("member {by} wrongly considers member {to} removed"),
         )?;
         let receiver = self.members.iter().position(|member| member.id == to);
         for after in self.network.send(by, to).into_iter().flatten() {
@@ -249,14 +249,14 @@ impl World {
         Ok(())
     }
 
-    /// A member knows that it was removed, and ends.
+    /// Stops a member that has learned of its removal.
     pub(crate) fn on_removed(&mut self, at: usize) -> CheckResult {
         let id = self.members[at].id;
         self.count("members ended");
         require(
             self.oracle.membership().removed.contains(&id),
             Invariant::Membership,
-            || format!("member {id} takes itself for removed"),
+            || format!("member {id} wrongly considers itself removed"),
         )?;
         self.oracle.retire(id);
         self.members[at].retired = !self.planted(PlantedBug::RemovedRestarts);
@@ -264,38 +264,38 @@ impl World {
         Ok(())
     }
 
-    /// Refused members are not there, and those that left have been told.
+    /// Checks that rejected members were never added and that removed members were notified.
     pub(crate) fn check_members(&self) -> CheckResult {
         let membership = self.oracle.membership();
         require(!membership.is_joint(), Invariant::Membership, || {
-            format!("two sets of voters at rest: {membership:?}")
+            format!("still in joint consensus at quiescence: {membership:?}")
         })?;
         for id in &self.admin.rejected {
             require(!self.oracle.was_ever_member(*id), Invariant::Membership, || {
-                format!("member {id} was refused and added")
+                format!("member {id} was added although the request was rejected")
             })?;
         }
         for member in &self.members {
             let id = member.id;
             let Some(replica) = &member.replica else { continue };
-            // The leader tells it. Who was removed before it heard of itself, or before the leader was added, does not know
-            // whom to ask.
+            // Only the leader notifies a removed member. A member removed before it applied its own addition,
+            // or before the leader was added, cannot contact the leader.
             let has_leader = |status: &Status| replica.membership().members.contains_key(&status.leader);
             let knows_leader = self.statuses().iter().any(has_leader);
             require(
                 !knows_leader || !membership.removed.contains(&id),
                 Invariant::Membership,
-                || format!("member {id} was removed and goes on"),
+                || format!("member {id} was removed but is still running"),
             )?;
             require(!self.admin.waits_for(id), Invariant::Answered, || {
-                format!("member {id} owes an answer about a change")
+                format!("member {id} never replied to a membership change")
             })?;
         }
         Ok(())
     }
 }
 
-/// What an answer counts as.
+/// The coverage label for a membership change result.
 fn coverage_label(change: &Change, outcome: &Result<(), ChangeError>) -> &'static str {
     let Err(error) = outcome else {
         return match change {

@@ -1,4 +1,4 @@
-//! A member's durable half: the log of the node on a simulated disk, its snapshots, and the measure of both.
+//! A member's simulated storage: the real WAL code on a simulated disk, the snapshots, and a reference model of both.
 
 mod planted;
 
@@ -18,12 +18,12 @@ use std::rc::Rc;
 
 const DIR: &str = "log";
 
-/// A crash in the middle of what is under way comes within so many steps on files.
+/// Maximum file operations before a crash interrupts the in-flight writes.
 const CRASH_STEPS: u64 = 14;
-/// One in the middle of a recovery.
+/// Maximum file operations before a crash interrupts recovery.
 const RECOVERY_STEPS: u64 = 24;
 
-/// The log of a member that runs.
+/// The open WAL of a running member.
 #[derive(Debug)]
 struct OpenWal {
     journal: Journal<SimFs>,
@@ -33,7 +33,7 @@ struct OpenWal {
 }
 
 impl OpenWal {
-    /// The next segment, made now if none is ready.
+    /// Returns the next preallocated segment, creating one if none is ready.
     fn next_segment(
         spares: &mut VecDeque<SpareSegment<u64>>,
         next: &mut u64,
@@ -58,7 +58,7 @@ impl OpenWal {
                 self.spares.push_back(spare);
                 Ok(())
             }
-            // It is tried again.
+            // Preallocation is retried later.
             Err(DiskError::NoSpace) => Ok(()),
             Err(error) => Err(error),
         }
@@ -84,7 +84,7 @@ impl OpenWal {
     }
 }
 
-/// A bit that changed by itself.
+/// A bit flip that simulates bit rot.
 #[derive(Debug)]
 struct BitFlip {
     path: PathBuf,
@@ -98,19 +98,19 @@ pub(crate) struct Disk {
     snapshot_files: SnapshotFiles,
     running: Option<OpenWal>,
     model: Model,
-    /// Handed out to be written, not begun.
+    /// Queued writes that have not started.
     queue: VecDeque<Persist>,
     /// A snapshot that is being written.
     snapshot: Option<(SnapshotMeta, Store)>,
     /// The next write is not done before this time.
     busy_until: u64,
     segment_bytes: u64,
-    /// The member has its identity: a log that is gone is damage from now on.
+    /// Whether the member is initialized; from then on a missing WAL is corruption.
     initialized: bool,
     bit_flip: Option<BitFlip>,
-    /// Damage was found and refused.
+    /// Whether recovery detected corruption and refused to start.
     corruption_detected: bool,
-    /// The last write handed to the log.
+    /// The index of the last entry written to the WAL.
     written: u64,
     plant: Option<PlantedBug>,
 }
@@ -153,14 +153,14 @@ impl Disk {
         &self.model.synced
     }
 
-    /// Begins a write that takes so long; gives the time when it is done.
+    /// Queues a write of the given duration; returns its completion time.
     pub(crate) fn write(&mut self, persist: Persist, now_us: u64, duration_us: u64) -> u64 {
         self.queue.push_back(persist);
         self.busy_until = self.busy_until.max(now_us) + duration_us;
         self.busy_until
     }
 
-    /// The oldest write under way is done: its number, and the messages that waited for it.
+    /// Completes the oldest queued write; returns its number and the messages to send after it.
     pub(crate) fn complete(&mut self) -> Result<Option<(u64, Vec<Message>)>, DiskError> {
         let Some(mut persist) = self.queue.pop_front() else {
             return Ok(None);
@@ -193,32 +193,32 @@ impl Disk {
         Ok(())
     }
 
-    /// A received snapshot is being written, to become the state.
+    /// Whether a received snapshot is being written.
     pub(crate) fn is_installing_snapshot(&self) -> bool {
         self.queue.iter().any(|persist| persist.snapshot.is_some())
     }
 
-    /// A snapshot of the member's own is being written.
+    /// Whether a local snapshot is being written.
     pub(crate) fn is_saving_snapshot(&self) -> bool {
         self.snapshot.is_some()
     }
 
-    /// What crashes tore since this was asked last.
+    /// Returns and resets the counts of writes torn by crashes.
     pub(crate) fn take_torn_writes(&mut self) -> TornWrites {
         std::mem::take(&mut self.files.0.borrow_mut().torn_writes)
     }
 
-    /// When everything under way is done.
+    /// The completion time of all queued writes.
     pub(crate) fn busy_until(&self) -> u64 {
         self.busy_until
     }
 
-    /// A snapshot is being written beside the log.
+    /// Starts writing a snapshot in the background.
     pub(crate) fn begin_snapshot(&mut self, meta: SnapshotMeta, store: Store) {
         self.snapshot = Some((meta, store));
     }
 
-    /// That snapshot is written.
+    /// Completes the in-progress snapshot.
     pub(crate) fn save_snapshot(&mut self) -> Result<(), DiskError> {
         let Some((meta, store)) = self.snapshot.take() else {
             return Ok(());
@@ -229,12 +229,12 @@ impl Disk {
         Ok(())
     }
 
-    /// That snapshot could not be written.
+    /// Abandons the in-progress snapshot after a failure.
     pub(crate) fn drop_snapshot(&mut self) {
         self.snapshot = None;
     }
 
-    /// Drops the log up to an index, as far as the older snapshot does not need it.
+    /// Compacts the log through an index, retaining the entries that the older snapshot needs.
     pub(crate) fn compact(&mut self, through: u64) -> Result<(), DiskError> {
         let mut keep_from = self.snapshot_files.keep_from();
         let mut through = through;
@@ -258,24 +258,24 @@ impl Disk {
         self.files.0.borrow_mut().full = full;
     }
 
-    /// A step of the disk fails, after so many more.
+    /// Makes a file operation fail after `steps` more operations.
     pub(crate) fn fail_after(&mut self, steps: Option<u64>) {
         self.files.0.borrow_mut().error_countdown = steps;
     }
 
-    /// A step failed: nothing more is written.
+    /// Closes the WAL after an I/O error.
     pub(crate) fn stop(&mut self) {
         self.running = None;
     }
 
-    /// The member stops, somewhere in what is under way.
+    /// Crashes the member at a random point during its in-flight writes.
     pub(crate) fn crash(&mut self, prng: &mut Prng, mode: CrashMode) {
-        // Often right in the oldest write: before it, after it, after its sync.
+        // Bias the crash towards the oldest write: before it, after it, or after its sync.
         let steps = if prng.coin() { 3 } else { CRASH_STEPS };
         self.files.0.borrow_mut().power_loss_countdown = Some(prng.below(steps));
         self.files.0.borrow_mut().error_countdown = None;
         if self.running.is_some() {
-            // What an error ends matters to nobody any more.
+            // Errors are irrelevant, since the member is crashing.
             if steps == CRASH_STEPS && prng.coin() {
                 let _cut = self.save_snapshot();
             }
@@ -291,7 +291,7 @@ impl Disk {
         self.busy_until = 0;
     }
 
-    /// What a member finds when it starts, compared with what it must find. `cut`: the power goes meanwhile, perhaps.
+    /// Recovers the member's state and checks it against the model. With `power_loss`, power may fail during recovery.
     pub(crate) fn recover(&mut self, prng: &mut Prng, power_loss: bool) -> Result<Recovered, DiskError> {
         if power_loss {
             self.files.0.borrow_mut().power_loss_countdown = Some(prng.below(RECOVERY_STEPS));
@@ -301,7 +301,7 @@ impl Disk {
         }
         let mut recovered = self.read();
         self.files.0.borrow_mut().power_loss_countdown = None;
-        // Whoever runs it puts a good copy in place of what is damaged.
+        // Simulate an operator restoring the corrupt file from a good copy.
         if matches!(recovered, Err(DiskError::Wal(_) | DiskError::Snapshot(_)))
             && let Some(rot) = self.bit_flip.take()
         {
@@ -317,7 +317,7 @@ impl Disk {
         Ok(recovered)
     }
 
-    /// Whether damage was found and refused since this was asked last.
+    /// Returns and clears the flag that recovery detected corruption.
     pub(crate) fn take_corruption_detected(&mut self) -> bool {
         std::mem::take(&mut self.corruption_detected)
     }
@@ -356,8 +356,8 @@ impl Disk {
         Ok(recovered)
     }
 
-    /// A bit of what is durable changes by itself, where that is noticed: the last batch of the log could as well be a
-    /// write that was cut off, and nothing can tell.
+    /// Flips a random bit on disk, except in the WAL's last batch, where corruption is indistinguishable from
+    /// a torn write.
     pub(crate) fn flip_random_bit(&mut self, prng: &mut Prng) {
         let mut disk = self.files.0.borrow_mut();
         let files: Vec<(PathBuf, usize)> = disk
@@ -385,7 +385,7 @@ impl Disk {
     }
 }
 
-/// Where a segment's damage cannot be told from a write that was cut off: from its last batch on, up to its end.
+/// The byte range of a segment in which corruption is indistinguishable from a torn write: its last batch.
 fn blind_spot(path: &Path, bytes: &[u8]) -> std::ops::Range<usize> {
     let Some(number) = wal::number(path) else {
         return 0..0;

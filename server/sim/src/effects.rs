@@ -1,4 +1,4 @@
-//! The driver's side of a member: carrying out what it asks for, and telling it what came of that.
+//! The simulated driver: executes a replica's effects and feeds the results back as inputs.
 
 use crate::invariants::{CheckResult, Invariant, Violation, require};
 use crate::plant::PlantedBug;
@@ -10,13 +10,13 @@ use berth_replica::{
 };
 use berth_store::{Command, Kind, Store};
 
-/// Where a planted bug strikes now and then, it strikes once in so many times.
+/// An intermittent planted bug triggers once in this many opportunities.
 const PLANTED_BUG_ONE_IN: u64 = 40;
 
-/// A forwarded write that could not leave waits so long at most for another leader.
+/// Maximum time that an unsent forwarded write waits for a new leader.
 const MAX_REPROPOSE_DELAY_US: u64 = 4_000_000;
 
-/// A write to the file without a sync.
+/// Duration of a write without a sync.
 const UNSYNCED_WRITE_US: u64 = 20;
 
 impl World {
@@ -60,7 +60,7 @@ impl World {
                     .record(self.now, "leader", &[self.members[at].id, leader, term]);
                 self.count("leader changes");
                 let driven = !self.planted(PlantedBug::DriverPanics) || leader != 3;
-                assert!(driven, "planted: the driver knows no third member");
+                assert!(driven, "planted bug: the driver panics when member 3 is leader");
                 Ok(())
             }
             Effect::ChangeReply(reply) => self.on_change_reply(at, &reply),
@@ -127,7 +127,7 @@ impl World {
             self.schedule(0, at, SimEvent::WrittenEarly { generation, number });
         }
         let usual = self.disk_prng.long_tailed(self.faults.sync_us);
-        // What needs no sync costs no more than a call.
+        // A write without a sync costs only a syscall.
         let duration = if persist.must_sync {
             usual * self.members[at].slowness
         } else {
@@ -141,7 +141,7 @@ impl World {
         Ok(())
     }
 
-    /// The oldest write of a member is done, and with one sync perhaps all that wait.
+    /// Completes a member's oldest write, or all queued writes with group commit.
     pub(crate) fn complete_writes(&mut self, at: usize, generation: u64) -> CheckResult {
         if self.members[at].replica_for_generation(generation).is_none() {
             return Ok(());
@@ -178,7 +178,7 @@ impl World {
         }
     }
 
-    /// The disk refused: the member ends, for nobody knows what is on the disk.
+    /// Crashes the member after a disk error, since the on-disk state is unknown.
     pub(crate) fn disk_failed(&mut self, at: usize, error: &DiskError) -> CheckResult {
         match error {
             DiskError::Io => self.count("disk errors"),
@@ -225,7 +225,7 @@ impl World {
         let mut encoded = Some(encode_message(message));
         let copies = arrivals.iter().flatten().count();
         for (number, after) in (1..).zip(arrivals.into_iter().flatten()) {
-            // The last copy takes the bytes themselves.
+            // The last duplicate takes the buffer instead of cloning it.
             let own = if number == copies {
                 encoded.take()
             } else {
@@ -245,7 +245,7 @@ impl World {
         Ok(())
     }
 
-    /// The driver knows that a forwarded write did not leave, and proposes it once more when it can be carried out.
+    /// Schedules a forwarded write that was definitely not sent to be proposed again.
     fn schedule_repropose(&mut self, at: usize, message: &Message) {
         self.count("forwards given back");
         let (generation, entries) = (self.members[at].generation, message.entries.clone());
@@ -269,7 +269,7 @@ impl World {
             let member = &self.members[at];
             let snapshot_index = member.disk.synced().snapshot_index();
             format!(
-                "member {} gives up {through}, its snapshot is at {snapshot_index}",
+                "member {} compacts through {through}, its snapshot is at {snapshot_index}",
                 member.id
             )
         })
@@ -363,7 +363,7 @@ impl World {
             .is_some_and(|request| request.call.command(&request.key).is_some())
     }
 
-    /// The event of an answer is the one that was committed, and it is that of the request.
+    /// Checks that a reply's event was committed and matches the request.
     fn check_event(&mut self, id: RequestId, event: &berth_store::Event) -> CheckResult {
         self.count("writes answered");
         let known = self
@@ -373,11 +373,11 @@ impl World {
         let request = self.workload.request(id.0);
         let value = request.and_then(|request| request.call.value());
         let written = event.node.value.as_deref().and_then(crate::workload::value_of);
-        // A refresh has the value that was there.
+        // A refresh keeps the previous value.
         require(
             known && (event.refresh || value == written),
             Invariant::Answer,
-            || format!("{request:?} is answered with {event:?}"),
+            || format!("{request:?} got the response {event:?}"),
         )
     }
 

@@ -3,45 +3,45 @@
 use crate::prng::{PROBABILITY_SCALE, Prng};
 use crate::reduction::Reduction;
 
-/// What a fault does when its turn comes.
+/// A fault that is injected at scheduled times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// One member stops between two inputs, somewhere in what its disk is doing.
+    /// One member crashes between two inputs, at a random point of its disk I/O.
     Crash,
-    /// One member stops in the middle of carrying out effects.
+    /// One member crashes while executing effects.
     CrashMidway,
-    /// All stop at once.
+    /// All members crash at once.
     PowerCut,
-    /// Two sides that hear nothing of each other.
+    /// The network splits into two partitions.
     Partition,
-    /// Some links lose everything in one direction.
+    /// Some links drop all messages in one direction.
     OneWay,
-    /// The leader is cut off from everybody.
+    /// The leader is partitioned from all other members.
     IsolateLeader,
-    /// One member stands still for a while, then finds everything at once.
+    /// One member is paused for a while, then receives all queued inputs at once.
     Pause,
-    /// One member's disk takes long.
+    /// One member's disk is slow.
     SlowDisk,
     /// Half of all messages are lost for a while.
     Storm,
-    /// Each member only hears its neighbours in a ring.
+    /// Each member can reach only its neighbours in a ring.
     Ring,
-    /// One link takes very long.
+    /// One link has very high latency.
     Clog,
-    /// One member's disk refuses a step, and the member stops.
+    /// One member gets a disk I/O error and crashes.
     DiskError,
     /// One member's disk is full for a while.
     FullDisk,
-    /// One member stops, and a bit on its disk changes.
+    /// Bit rot: one member crashes and a bit on its disk flips.
     Rot,
-    /// The leader hands its office to somebody.
+    /// The leader transfers leadership.
     HandOver,
 }
 
-/// So long a snapshot takes on the slowest network.
+/// Maximum extra duration of a snapshot transfer on a slow network.
 const SLOWEST_TRANSFER_US: u64 = 4_000_000;
 
-/// What every cluster can suffer, and what takes more than one member.
+/// Faults that apply to any cluster, and faults that need more than one member.
 const MEMBER_FAULTS: [Fault; 8] = [
     Fault::Crash,
     Fault::CrashMidway,
@@ -63,12 +63,12 @@ const MULTI_MEMBER_FAULTS: [Fault; 7] = [
 ];
 
 impl Fault {
-    /// All of them.
+    /// All faults.
     pub fn all() -> impl Iterator<Item = Fault> {
         MEMBER_FAULTS.into_iter().chain(MULTI_MEMBER_FAULTS)
     }
 
-    /// What it counts as.
+    /// The fault's coverage label.
     pub fn label(self) -> &'static str {
         match self {
             Fault::Crash => "fault: crash",
@@ -89,17 +89,17 @@ impl Fault {
         }
     }
 
-    /// The one of that name, as `Debug` writes it.
+    /// Parses a fault from its `Debug` name.
     pub fn from_name(name: &str) -> Option<Fault> {
         Fault::all().find(|fault| format!("{fault:?}") == name)
     }
 }
 
-/// The draw of one seed. Chances are counted in [`PROBABILITY_SCALE`].
+/// The random fault configuration of one seed. Probabilities are fractions of [`PROBABILITY_SCALE`].
 #[derive(Clone, Debug)]
 pub(crate) struct Faults {
     pub(crate) enabled: Vec<Fault>,
-    /// Typical time between two of them.
+    /// Mean interval between scheduled faults.
     pub(crate) gap_us: u64,
     pub(crate) drop: u64,
     pub(crate) duplicate: u64,
@@ -107,16 +107,16 @@ pub(crate) struct Faults {
     pub(crate) delay_us: u64,
     pub(crate) transfer_loss: u64,
     pub(crate) transfer_us: u64,
-    /// Snapshots take so much longer: while one is on its way, many others are written.
+    /// Extra duration of each snapshot transfer, so that many newer snapshots are taken while one is in flight.
     pub(crate) extra_transfer_us: u64,
     pub(crate) sync_us: u64,
     pub(crate) snapshot_us: u64,
     pub(crate) snapshot_loss: u64,
-    /// The power goes during a recovery.
+    /// Probability of a power failure during recovery.
     pub(crate) recovery_cut: u64,
-    /// How far the members' clocks are from true speed, at most, in millionths.
+    /// Maximum clock drift in parts per million.
     pub(crate) drift_ppm: u64,
-    /// Several inputs are taken before the effects of all are carried out.
+    /// Whether inputs are queued and flushed in batches.
     pub(crate) batching: bool,
     /// One sync covers all writes that wait for it.
     pub(crate) group_commit: bool,
@@ -153,7 +153,7 @@ impl Faults {
             segment_bytes: 1 << prng.between(11, 14),
             load_us: prng.between(12_000_000, 40_000_000),
         };
-        // Drawn last, so that seeds of before get the other faults that they had.
+        // Drawn last, so that existing seeds keep their other faults.
         if prng.chance(PROBABILITY_SCALE / 4) {
             faults.extra_transfer_us = prng.between(500_000, SLOWEST_TRANSFER_US);
         }
@@ -161,7 +161,7 @@ impl Faults {
         faults
     }
 
-    /// Everything is drawn as without the reduction, so that what is left stays the same.
+    /// Applies the reduction after all values are drawn, so that the remaining faults are unchanged.
     fn reduce(&mut self, reduction: &Reduction) {
         self.load_us = self.load_us.min(reduction.load_us.unwrap_or(u64::MAX));
         for rate in &reduction.disabled_faults {
@@ -179,27 +179,27 @@ impl Faults {
     }
 }
 
-/// A fault that strikes by chance, not in turn.
+/// A fault that occurs with some probability instead of being scheduled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RandomFault {
     /// Messages are lost.
     Drop,
-    /// Messages come twice.
+    /// Messages are duplicated.
     Duplicate,
-    /// Messages are damaged.
+    /// Messages are corrupted.
     Corrupt,
-    /// Snapshots are lost on their way.
+    /// Snapshots are lost in transit.
     TransferLoss,
     /// Snapshots cannot be written.
     SnapshotLoss,
-    /// The power goes during a recovery.
+    /// Power fails during recovery.
     RecoveryCut,
     /// Clocks are too fast or too slow.
     Drift,
 }
 
 impl RandomFault {
-    /// All of them.
+    /// All probabilistic faults.
     pub const ALL: [RandomFault; 7] = [
         RandomFault::Drop,
         RandomFault::Duplicate,
@@ -210,7 +210,7 @@ impl RandomFault {
         RandomFault::Drift,
     ];
 
-    /// The one of that name, as `Debug` writes it.
+    /// Parses a fault from its `Debug` name.
     pub fn from_name(name: &str) -> Option<RandomFault> {
         RandomFault::ALL
             .into_iter()

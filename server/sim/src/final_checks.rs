@@ -1,4 +1,4 @@
-//! The end of the faults, and what must hold at rest and over the whole history.
+//! Ends fault injection, then checks the invariants of the quiescent cluster and of the whole history.
 
 use crate::checker::{CallResult, Verdict, check};
 use crate::invariants::{CheckResult, Invariant, require};
@@ -7,14 +7,14 @@ use crate::world::World;
 use berth_replica::{Role, Status};
 
 impl Request {
-    /// The keyspace answered it.
+    /// Whether the request got a result from the keyspace.
     pub(crate) fn is_completed(&self) -> bool {
         matches!(self.outcome, Outcome::Completed(..))
     }
 }
 
 impl World {
-    /// No more faults, no more load; everything that is down starts.
+    /// Stops faults and load, and starts all members that are down.
     pub(crate) fn stop_faults(&mut self) -> CheckResult {
         self.faults_stopped = true;
         self.network.heal();
@@ -26,15 +26,16 @@ impl World {
             member.disk.fail_after(None);
         }
         self.trace.record(self.now, "calm", &[]);
-        // Where nobody could tell whether a member was added, the log can.
+        // If the outcome of adding a member was unknown, the committed log decides.
         for member in &mut self.members {
             member.awaiting_add &= !self.oracle.membership().contains(member.id);
         }
         self.start_all()
     }
 
-    /// When the last of what was begun under faults is over: writes of slow disks, late copies of messages, for one of a
-    /// dead leader keeps its followers from an election, and slow snapshots, without which a member cannot go on.
+    /// The time by which all after-effects of faults are over: slow disk writes, delayed duplicate messages
+    /// (one from a dead leader postpones its followers' election), and slow snapshot transfers that a member
+    /// is waiting for.
     pub(crate) fn quiescent_at(&self) -> u64 {
         let busy = self.members.iter().map(|member| member.disk.busy_until());
         let behind = self.members.iter().map(|member| member.clock_behind_until);
@@ -42,7 +43,7 @@ impl World {
         last.max(self.last_arrival()).max(self.now)
     }
 
-    /// A write and reads of everything through each member.
+    /// Sends a write and reads of the keys through each member.
     pub(crate) fn probe(&mut self) -> CheckResult<Vec<u64>> {
         let mut probes = Vec::new();
         for at in 0..self.members.len() {
@@ -52,7 +53,7 @@ impl World {
             }
             let mut own = vec![self.workload.probe(id, self.now)];
             own.extend(self.workload.read_all(id, self.now));
-            // Fewer than the smallest bound of waiting requests at a time.
+            // Stay within the smallest limit on pending requests.
             for request in own.iter().take(self.limits.max_reads.min(6)) {
                 self.send_request(at, *request);
                 probes.push(*request);
@@ -71,7 +72,7 @@ impl World {
         replicas.map(|replica| replica.status()).collect()
     }
 
-    /// The highest term of a member that runs.
+    /// The highest term among the running members.
     pub(crate) fn highest_term(&self) -> u64 {
         let terms = self.statuses().into_iter().map(|status| status.term);
         terms.max().unwrap_or(0)
@@ -90,7 +91,8 @@ impl World {
         require(agreed, Invariant::Election, || format!("{statuses:?}"))
     }
 
-    /// All requests are answered, all members are in one state, all watches have heard everything.
+    /// Checks that all requests have completed, all members have the same state, and all watches have
+    /// received every event.
     pub(crate) fn check_quiescent(&self) -> CheckResult {
         let committed = self.oracle.committed();
         let statuses = self.statuses();
@@ -104,7 +106,7 @@ impl World {
             let (id, pending) = (member.id, &member.pending);
             require(pending.is_empty(), Invariant::Answered, || {
                 let first = pending.first().and_then(|id| self.workload.request(*id));
-                format!("member {id} owes {pending:?}, first {first:?}")
+                format!("member {id} never replied to {pending:?}, first {first:?}")
             })?;
             let Some(replica) = &member.replica else { continue };
             if !self.oracle.membership().contains(id) {
@@ -116,7 +118,7 @@ impl World {
                 format!("member {id} has digest {digest:x}, expected {expected:x}")
             })?;
             require(replica.pending_requests() == 0, Invariant::Answered, || {
-                format!("member {id} still has requests that nobody made")
+                format!("member {id} has pending requests that no client sent")
             })?;
             self.oracle
                 .check_membership(id, replica.status().applied, replica.membership())?;
@@ -125,7 +127,7 @@ impl World {
         self.check_members()
     }
 
-    /// Long after the load no key is left that had a time to live.
+    /// Checks that no key with a TTL remains long after the load has stopped.
     pub(crate) fn check_leases(&self) -> CheckResult {
         let left = self.oracle.reference().next_deadline();
         require(left.is_none(), Invariant::LateExpiry, || {
@@ -133,7 +135,7 @@ impl World {
         })
     }
 
-    /// Every answer ever given, against the committed events and against one register for each key.
+    /// Checks every response against the committed events, and each key's history for linearizability.
     pub(crate) fn check_histories(&mut self) -> CheckResult {
         for request in self.workload.requests() {
             self.check_response(request)?;
@@ -186,14 +188,14 @@ impl World {
                 })
             }
             Outcome::Completed(..) => require(entry.is_some(), Invariant::Answer, || {
-                format!("{request:?} was answered, but is not committed")
+                format!("{request:?} was acknowledged, but is not committed")
             }),
             Outcome::Pending | Outcome::Unknown => Ok(()),
         }
     }
 }
 
-/// What became of a request for the keys that are written together.
+/// The coverage label for the outcome of a request on the transactional key group.
 fn group_outcome(request: &Request) -> Option<&'static str> {
     let done = matches!(request.outcome, Outcome::Completed(_, CallResult::Done { .. }));
     if matches!(request.call, ClientCall::Group { .. }) && request.is_completed() {

@@ -1,16 +1,16 @@
-//! Planted readers that are too trusting, played by making the bytes such that a careful reader takes them too.
+//! Simulates planted WAL reader bugs by rewriting invalid records so that the real reader accepts them.
 
 use berth_replica::wal::{ALIGN, HEADER_BYTES, Header, Kind, Record, RecordPosition, write_record};
 
-/// A record with its place, by its fields.
+/// A parsed record and its offset.
 struct RawRecord {
     offset: usize,
     synced: u32,
     record: Record,
 }
 
-/// Makes a batch of what stands after the last whole one; false if nothing does. `damaged`: also of records whose data is
-/// not what was written.
+/// Rewrites the records after the last complete batch as a valid batch; returns false if there are none. With
+/// `damaged`, corrupt records are included too.
 pub(crate) fn complete_torn_batch(bytes: &mut [u8], seed: u32, end: usize, damaged: bool) -> bool {
     let mut raws = Vec::new();
     let mut at = end;

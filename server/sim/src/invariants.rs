@@ -1,4 +1,4 @@
-//! What must hold whatever happens, checked after each event against everything that was ever committed.
+//! Invariants, checked after every event against the full committed history.
 
 use crate::membership_oracle::MembershipHistory;
 use crate::model::LogState;
@@ -9,73 +9,73 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-/// The membership of a member is compared to the last letter each so many looks, and whenever it may be another one.
+/// A member's membership is compared in full once per this many observations, and whenever it may have changed.
 const FULL_COMPARE_INTERVAL: u64 = 32;
 
-/// Clocks are read in whole milliseconds, once or twice for each change of leader.
+/// Rounding tolerance: clocks are read in whole milliseconds, once or twice per leader change.
 const CLOCK_SLACK_US: u64 = 100_000;
 
-/// What was found broken.
+/// The invariant that was violated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Invariant {
     /// Two leaders in one term.
     OneLeader,
     /// One member voted for two candidates in one term.
     OneVote,
-    /// Term, commit or applied index of a member went back, or what was durable is gone after a restart.
+    /// A member's term, commit index or applied index decreased, or durable state was lost in a restart.
     Monotone,
-    /// Not applied <= commit <= last.
+    /// `applied <= commit <= last` does not hold.
     Bounds,
     /// Two members committed different entries at one index.
     CommittedPrefix,
-    /// An entry counts as committed that is not on a majority of synced disks.
+    /// An entry was committed without being synced on a majority.
     Durable,
-    /// A member's state differs from what the committed entries lead to.
+    /// A member's state differs from the result of applying the committed entries.
     State,
     /// `modifiedIndex` did not rise by exactly one.
     Index,
-    /// One request was applied twice, or one that was answered as certainly not applied.
+    /// A request was applied twice, or was applied although reported as definitely not applied.
     AppliedOnce,
-    /// A request was answered twice.
+    /// A request got two replies.
     AnsweredOnce,
-    /// A request was not answered although its member lives.
+    /// A request got no reply although its member is running.
     Answered,
-    /// An answer is not what the committed entries say, or an acknowledged write is not among them.
+    /// A response contradicts the committed entries, or an acknowledged write was not committed.
     Answer,
     /// A watch missed an event, or got one too many or out of order.
     Watch,
-    /// A key expired before its time, or cluster time ran ahead of true time.
+    /// A key expired early, or cluster time ran ahead of simulated time.
     EarlyExpiry,
-    /// A key is still there long after its time.
+    /// A key still exists long after its deadline.
     LateExpiry,
-    /// The answers about one key come from no single register.
+    /// The history of a key is not linearizable.
     Linearizable,
-    /// A membership that the committed changes do not lead to, an id used again, or a member that goes on although it left.
+    /// A membership does not match the committed changes, an ID was reused, or a removed member keeps running.
     Membership,
-    /// A member takes other commands for known to all members than the committed entries prove.
+    /// A member's feature level differs from the level implied by the committed entries.
     Level,
-    /// A member did not start from its disk.
+    /// A member failed to recover from its disk.
     Recovery,
-    /// A member gave up.
+    /// A member hit a fatal error.
     Fatal,
-    /// The log was cut although no durable snapshot stands for it.
+    /// The log was compacted beyond the last durable snapshot.
     Compaction,
-    /// A snapshot arrived, but the log of its sender no longer has what came meanwhile.
+    /// A snapshot was delivered, but the sender has already compacted the entries that follow it.
     Outrun,
-    /// No leader in time after all was healed.
+    /// No leader was elected in time after the faults stopped.
     Election,
-    /// A write failed after all was healed.
+    /// A write failed after the faults stopped.
     CalmWrite,
-    /// Members did not come to the same state after all was healed.
+    /// Members did not converge after the faults stopped.
     Convergence,
     /// The code panicked.
     Panic,
-    /// None: the run ended where it was asked to end.
+    /// Not a violation: the run stopped at the requested event.
     Stopped,
 }
 
 impl Invariant {
-    /// All that can break.
+    /// All invariants that can be violated.
     pub const ALL: [Invariant; 26] = [
         Invariant::OneLeader,
         Invariant::OneVote,
@@ -106,7 +106,7 @@ impl Invariant {
     ];
 }
 
-/// A broken invariant.
+/// An invariant violation.
 #[derive(Clone, Debug)]
 pub(crate) struct Violation {
     pub(crate) invariant: Invariant,
@@ -115,7 +115,7 @@ pub(crate) struct Violation {
 
 pub(crate) type CheckResult<T = ()> = Result<T, Violation>;
 
-/// An error unless it holds; the detail is only made when it is needed.
+/// Returns a violation unless `condition` is true; the detail is built lazily.
 pub(crate) fn require(condition: bool, invariant: Invariant, detail: impl FnOnce() -> String) -> CheckResult {
     if condition {
         return Ok(());
@@ -132,29 +132,29 @@ impl fmt::Display for Violation {
     }
 }
 
-/// What one member shows after an event.
+/// A member's observed state after an event.
 #[derive(Debug)]
 pub(crate) struct Observation<'a> {
     pub(crate) status: Status,
     pub(crate) level: u16,
     pub(crate) digest: u64,
-    /// Its log as far as it has been handed out to be written.
+    /// The member's log, including writes that are not yet durable.
     pub(crate) log: &'a LogState,
-    /// The newest term that is on its disk for good.
+    /// The latest term synced to the member's disk.
     pub(crate) durable_term: u64,
     pub(crate) membership: &'a Membership,
-    /// The member has not told of another membership since the last look.
+    /// Whether the member has reported no membership change since the last observation.
     pub(crate) membership_unchanged: bool,
 }
 
-/// After one committed entry.
+/// The expected state after a committed entry.
 #[derive(Clone, Copy, Debug)]
 struct Checkpoint {
     term: u64,
     fingerprint: u64,
     digest: u64,
     index: u64,
-    /// The highest level of a command so far.
+    /// The highest feature level of any command so far.
     level: u16,
 }
 
@@ -163,16 +163,16 @@ struct MemberProgress {
     term: u64,
     commit: u64,
     applied: u64,
-    /// Up to here its log was compared.
+    /// The index up to which the member's log has been verified.
     compared: u64,
     durable_term: u64,
     durable_commit: u64,
-    /// Which of all memberships its own was compared with last, and how often it was looked at.
+    /// The log index of the membership last compared against, and the number of observations.
     membership_index: Option<u64>,
     observations: u64,
 }
 
-/// Whether the same members have the same parts.
+/// Whether two memberships have the same member IDs in the same roles.
 fn same_ids(one: &Membership, other: &Membership) -> bool {
     let sets = |membership: &Membership| {
         (
@@ -188,14 +188,14 @@ fn same_ids(one: &Membership, other: &Membership) -> bool {
         && one.learners_next == other.learners_next
 }
 
-/// A write with a time to live, by its value.
+/// The start and TTL of a write, looked up by its unique value.
 #[derive(Clone, Copy, Debug)]
 struct Lease {
     since_us: u64,
     ttl_us: u64,
 }
 
-/// Everything that was ever committed, and what each member has shown so far.
+/// The test oracle: the full committed history and each member's observed progress.
 #[derive(Debug, Default)]
 pub(crate) struct Oracle {
     leaders: BTreeMap<u64, u64>,
@@ -203,19 +203,19 @@ pub(crate) struct Oracle {
     progress: BTreeMap<u64, MemberProgress>,
     checkpoints: Vec<Checkpoint>,
     reference: Store,
-    /// The highest level of a committed command.
+    /// The highest feature level of any committed command.
     level: u16,
     events: Vec<Arc<Event>>,
-    /// Where each value was committed.
+    /// The log index at which each value was committed.
     values: BTreeMap<u64, u64>,
     leases: BTreeMap<u64, Lease>,
     drift_ppm: u64,
     /// Keys that expired in a later term than the one they were written in.
     pub(crate) expired_later: u64,
-    /// What each command of v3 changed, and when it was committed.
+    /// The commit time and changes of each v3 command.
     pub(crate) v3_changes: Vec<(u64, Vec<berth_mvcc::Change>)>,
     history: MembershipHistory,
-    /// Members that know that they left.
+    /// Members that have stopped after learning of their removal.
     retired: BTreeSet<u64>,
     empty_membership: Membership,
 }
@@ -230,13 +230,13 @@ impl Oracle {
         }
     }
 
-    /// A member starts again; what it promised by synced writes still binds it.
+    /// Checks that a restarted member has kept its synced term and commit index.
     pub(crate) fn started(&mut self, status: &Status) -> CheckResult {
         let progress = self.progress.entry(status.id).or_default();
         let kept = status.term >= progress.durable_term && status.commit >= progress.durable_commit;
         require(kept, Invariant::Monotone, || {
             format!(
-                "member {} starts with {status:?}, durable were {progress:?}",
+                "member {} starts with {status:?}, but had synced {progress:?}",
                 status.id
             )
         })?;
@@ -248,19 +248,19 @@ impl Oracle {
         Ok(())
     }
 
-    /// A member's disk has synced this much.
+    /// Records the term and commit index that a member has synced.
     pub(crate) fn record_synced(&mut self, member: u64, log: &LogState) {
         let progress = self.progress.entry(member).or_default();
         progress.durable_term = progress.durable_term.max(log.hard_state.term);
         progress.durable_commit = progress.durable_commit.max(log.hard_state.commit);
     }
 
-    /// A member's message leaves it: what it votes for binds it for ever.
+    /// Checks an outgoing message: a member votes at most once per term, and sends nothing after its removal.
     pub(crate) fn check_sent(&mut self, message: &Message) -> CheckResult {
         require(
             !self.retired.contains(&message.from),
             Invariant::Membership,
-            || format!("member {} has left and sends {message:?}", message.from),
+            || format!("member {} was removed but sends {message:?}", message.from),
         )?;
         let kind = message.get_msg_type();
         let candidate = if kind == MessageType::MsgRequestVoteResponse && !message.reject {
@@ -280,8 +280,8 @@ impl Oracle {
         })
     }
 
-    /// Compares what a member shows with what it and all others have shown. `holds` tells of a
-    /// member, an index and a term whether the entry is on that member's synced disk.
+    /// Checks a member's state against all earlier observations. `is_synced(member, index, term)` returns
+    /// whether that entry is synced to that member's disk.
     pub(crate) fn observe(
         &mut self,
         observation: &Observation<'_>,
@@ -298,8 +298,7 @@ impl Oracle {
         let (member, applied) = (observation.status.id, observation.status.applied);
         let (step, expected) = self.history.at(applied).unzip();
         let progress = self.progress.entry(member).or_default();
-        // Names and addresses are many strings, and hardly ever others than at the last look: between whole comparisons
-        // the members themselves are enough.
+        // Names and URLs are costly to compare and rarely change, so compare only IDs between full comparisons.
         progress.observations += 1;
         if progress.membership_index == step
             && !progress.observations.is_multiple_of(FULL_COMPARE_INTERVAL)
@@ -311,7 +310,7 @@ impl Oracle {
             }
         }
         progress.membership_index = step;
-        // Who joins knows nothing before it hears of itself.
+        // A joining member's membership is empty until it applies its own addition.
         let joins = observation.membership.is_empty()
             && expected.is_none_or(|membership| !membership.contains(member));
         require(
@@ -326,15 +325,15 @@ impl Oracle {
         )
     }
 
-    /// Compares the membership of a member with what is expected of it, to the last letter.
+    /// Compares a member's membership in full with the expected one.
     pub(crate) fn check_membership(&self, member: u64, applied: u64, membership: &Membership) -> CheckResult {
         let expected = self.history.at(applied).map(|(_, expected)| expected);
         require(expected == Some(membership), Invariant::Membership, || {
-            format!("member {member} at {applied} rests with {membership:?}, not {expected:?}")
+            format!("member {member} at {applied} ends up with {membership:?}, not {expected:?}")
         })
     }
 
-    /// The membership by all that is committed.
+    /// The latest committed membership.
     pub(crate) fn membership(&self) -> &Membership {
         self.history.newest().unwrap_or(&self.empty_membership)
     }
@@ -351,13 +350,14 @@ impl Oracle {
         self.retired.contains(&id)
     }
 
-    /// A member has said that it left: it sends nothing any more.
+    /// Records that a member has stopped after its removal; it must not send any more messages.
     pub(crate) fn retire(&mut self, id: u64) {
         self.retired.insert(id);
     }
 
     fn check_progress(&mut self, status: &Status, durable_term: u64) -> CheckResult {
-        // An only voter leads before that is on its disk, and nobody hears of it: after a crash it never was.
+        // A sole voter becomes leader before its term is durable, but no peer sees that, so after a crash the
+        // term does not count.
         if status.role == Role::Leader && durable_term >= status.term {
             let leader = *self.leaders.entry(status.term).or_insert(status.id);
             require(leader == status.id, Invariant::OneLeader, || {
@@ -439,7 +439,7 @@ impl Oracle {
         })
     }
 
-    /// The next entry is committed for the first time.
+    /// Records the next entry when it is first seen as committed.
     fn commit(&mut self, entry: &Entry, now_us: u64) -> CheckResult {
         require(
             entry.index == self.committed() + 1,
@@ -503,7 +503,7 @@ impl Oracle {
         })
     }
 
-    /// Keys that are written together are there together, for as long as their lease is.
+    /// Checks that the keys of the transactional group all exist exactly as long as their lease does.
     fn check_group(&self) -> CheckResult {
         let view = self.reference.view();
         let value = |path| view.get(&key(path), false).ok().and_then(|node| node.value);
@@ -511,17 +511,17 @@ impl Oracle {
         let Some(lease) = value(GROUP_LEASE) else {
             let gone = members.iter().all(Option::is_none) || self.reference.next_deadline() == Some(0);
             return require(gone, Invariant::LateExpiry, || {
-                format!("{members:?} are there without their lease")
+                format!("{members:?} exist without their lease")
             });
         };
         let wanted = [b"g", &lease[..]].concat();
         let whole = members.iter().all(|value| value.as_deref() == Some(&wanted[..]));
         require(whole, Invariant::EarlyExpiry, || {
-            format!("{members:?} stand beside the lease {lease:?}")
+            format!("{members:?} do not match the lease {lease:?}")
         })
     }
 
-    /// A key expires in a later term than the one it was written in.
+    /// Whether the event expires a key that was written in an earlier term.
     fn outlived_leader(&self, event: &Event, term: u64) -> bool {
         let expired = event.prev.as_ref().filter(|_| event.action == Action::Expire);
         let value = expired.and_then(|prev| value_of(prev.value.as_deref()?));
@@ -569,7 +569,7 @@ impl Oracle {
         })
     }
 
-    /// A client asks for a key that is to live so long.
+    /// Records a client's write with a TTL.
     pub(crate) fn record_lease(&mut self, value: u64, since_us: u64, ttl_seconds: u64) {
         let ttl_us = ttl_seconds * 1_000_000;
         self.leases.insert(value, Lease { since_us, ttl_us });
@@ -605,7 +605,7 @@ impl Oracle {
         &self.reference
     }
 
-    /// Where a value was committed, if it was.
+    /// The log index at which a value was committed, if any.
     pub(crate) fn committed_value(&self, value: u64) -> Option<u64> {
         self.values.get(&value).copied()
     }
@@ -615,7 +615,7 @@ fn written_value(kind: &Kind) -> Option<u64> {
     value_of(&kind.puts().next()?.value)
 }
 
-/// Over all that makes an entry what it is.
+/// A hash of the entry's term, data and context.
 fn fingerprint(entry: &Entry) -> u64 {
     let bytes = entry.data.iter().chain(&entry.context);
     bytes.fold(entry.term, |hash, byte| {

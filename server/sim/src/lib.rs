@@ -1,8 +1,8 @@
-//! The seeded simulator of store members: the replica of `berth-replica` with a network, disks, clocks and clients that
-//! fail as a seed says, and with checks of everything that must hold all the same.
+//! Deterministic simulator for the store: runs `berth-replica` with a simulated network, disks, clocks and
+//! clients, injects faults chosen by a seed, and checks invariants.
 //!
-//! [`run`] plays one seed: load with faults, then calm, then a restart of all from their disks. The same seed gives the
-//! same trace on every machine.
+//! [`run`] simulates one seed: load with faults, a fault-free phase, then a restart of all members from disk.
+//! The same seed gives the same trace on every machine.
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,4 @@
-//! Plays seeds and tells of each broken invariant, made small and as a command that plays it again.
+//! Runs simulator seeds and reports each invariant violation, minimized and with a command that reproduces it.
 
 #![forbid(unsafe_code)]
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
@@ -18,31 +18,31 @@ const USAGE: &str = "usage: berth-sim (--seed S | --seeds A..B) [--members N] [-
 [--no-shrink] [--until EVENT] [--load-us T] [--only-faults A,B,...] [--quiet RATE] [--thin N] [--no-watches] [--no-ambush] [--no-endings] [--no-holds] \
 [--threads N] [--keep-going] [--coverage] | --zoo [--plant NAME]";
 
-/// A planted bug is found within so many seeds.
+/// Each planted bug must be detected within this many seeds.
 const MAX_SEEDS_PER_BUG: u64 = 2_000;
 
-/// A line tells of so many seeds that were played.
+/// Number of seeds between progress lines.
 const PROGRESS_INTERVAL: u64 = 1_000;
 
 thread_local! {
-    /// The seed being played, for a build in which a panic ends the process.
+    /// The current seed, so that the panic hook can print it in builds that abort on panic.
     static SEED: Cell<u64> = const { Cell::new(0) };
 }
 
 #[derive(Default)]
 struct Arguments {
     seeds: Range<u64>,
-    /// None: one, three and five in turn.
+    /// Cluster size; `None` cycles through one, three and five.
     members: Option<u64>,
     trace: bool,
     churn: bool,
     v3: bool,
-    /// Members come and go in every other four seeds.
+    /// Enables membership churn in every other group of four seeds.
     mix: bool,
     plant: Option<PlantedBug>,
     reduction: Reduction,
     no_shrink: bool,
-    /// None: one.
+    /// Number of worker threads; one by default.
     threads: Option<u64>,
     keep_going: bool,
     coverage: bool,
@@ -130,7 +130,7 @@ fn parse(mut args: impl Iterator<Item = String>) -> Option<Arguments> {
     (arguments.zoo || !arguments.seeds.is_empty()).then_some(arguments)
 }
 
-/// Plays the seeds on some threads; the outcomes come in any order.
+/// Runs the seeds on worker threads; outcomes arrive in any order.
 fn run_parallel(arguments: &Arguments, mut on_outcome: impl FnMut(&Options, Outcome) -> bool) {
     let next = AtomicU64::new(arguments.seeds.start);
     let stop = AtomicBool::new(false);
@@ -200,7 +200,7 @@ fn run_seeds(arguments: &Arguments) -> ExitCode {
     }
 }
 
-/// What broke, and how to see it again.
+/// Prints the violation and the command that reproduces it.
 fn report_failure(arguments: &Arguments, options: &Options, outcome: &Outcome) {
     let Some(failure) = &outcome.failure else { return };
     println!(
@@ -215,8 +215,8 @@ fn report_failure(arguments: &Arguments, options: &Options, outcome: &Outcome) {
     }
 }
 
-/// Every planted bug, or the one asked for, must be found, and every invariant must be broken by one. Not in a release build: there a panic, which
-/// finds some of them, ends the process.
+/// Checks that every planted bug (or the given one) is detected and that every invariant is violated by at
+/// least one. Does not work in release builds, which abort on the panics that reveal some of the bugs.
 fn check_planted_bugs(only: Option<PlantedBug>) -> ExitCode {
     let (mut missed, mut all) = (0, 0);
     let mut unbroken: BTreeSet<String> = Invariant::ALL

@@ -1,4 +1,4 @@
-//! One simulated member: its machine, its disk, its clock.
+//! A simulated member: its replica, disk and clock.
 
 use crate::disk::Disk;
 use crate::model::LogState;
@@ -6,12 +6,12 @@ use crate::prng::Prng;
 use berth_replica::{Millis, Replica};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A monotonic clock that starts anywhere and is not quite right.
+/// A monotonic clock with a random offset and drift.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Clock {
     offset_ms: u64,
     since_us: u64,
-    /// Millionths of true speed.
+    /// The clock rate, in millionths of the nominal rate.
     rate: u64,
 }
 
@@ -30,17 +30,17 @@ impl Clock {
         self.offset_ms + (now_us - self.since_us) * self.rate / NOMINAL_RATE / 1_000
     }
 
-    /// The true time that passes while the clock shows so much.
+    /// Converts a duration on this clock to simulated microseconds.
     pub(crate) fn to_sim_us(&self, clock_ms: u64) -> u64 {
         clock_ms * 1_000 * NOMINAL_RATE / self.rate.max(1)
     }
 
-    /// The clock is set back, and shows again what it has shown.
+    /// Sets the clock back.
     pub(crate) fn set_back(&mut self, millis: u64) {
         self.offset_ms = self.offset_ms.saturating_sub(millis);
     }
 
-    /// Planted: the clock is set ahead.
+    /// Planted bug: sets the clock ahead.
     pub(crate) fn jump(&mut self, millis: u64) {
         self.offset_ms += millis;
     }
@@ -49,40 +49,40 @@ impl Clock {
 #[derive(Debug)]
 pub(crate) struct Member {
     pub(crate) id: u64,
-    /// None while it is down.
+    /// `None` while the member is down.
     pub(crate) replica: Option<Replica>,
-    /// Rises with each start: what was meant for an earlier life does not reach a later one.
+    /// Incremented on each start, so that events scheduled before a restart are discarded.
     pub(crate) generation: u64,
     pub(crate) disk: Disk,
-    /// The log as handed out to be written.
+    /// The log, including writes that are not yet durable.
     pub(crate) log: LogState,
     pub(crate) clock: Clock,
-    /// It stands still until then.
+    /// The member is paused until this time.
     pub(crate) paused_until: u64,
-    /// Its clock shows what it has shown before until then.
+    /// The time at which the clock has caught up after being set back.
     pub(crate) clock_behind_until: u64,
     pub(crate) flush_due: bool,
-    /// It stops after so many more effects.
+    /// The member crashes after this many more effects.
     pub(crate) crash_countdown: Option<u64>,
-    /// It stops when the next write should be done.
+    /// Whether the member crashes when its next write is due to complete.
     pub(crate) crash_on_write: bool,
-    /// It was told that renewals cannot be written.
+    /// Whether the replica was notified that renewals cannot be written.
     pub(crate) expiry_paused: bool,
-    /// How many times slower than usual its disk is.
+    /// The disk's slowdown factor.
     pub(crate) slowness: u64,
-    /// Requests that this life took and has not answered.
+    /// Requests accepted since the last start that await a reply.
     pub(crate) pending: BTreeSet<u64>,
-    /// The term and the leader under which it took each write of them.
+    /// The term and leader at the time each pending write was accepted.
     pub(crate) leadership_at_proposal: BTreeMap<u64, (u64, u64)>,
-    /// When it was last told that another member cannot be reached.
+    /// When each peer was last reported to this member as unreachable.
     pub(crate) reported_unreachable: BTreeMap<u64, u64>,
-    /// To whom it sends a snapshot, and until when.
+    /// In-flight snapshot transfers: receiver and completion time.
     pub(crate) snapshot_transfers: BTreeMap<u64, u64>,
-    /// It was there from the beginning.
+    /// Whether this is one of the initial members.
     pub(crate) is_initial: bool,
-    /// It is not started before it is certain, or at least possible, that it was added.
+    /// Keeps the member from starting until its addition has, or may have, succeeded.
     pub(crate) awaiting_add: bool,
-    /// It was removed, knows it and does not start again.
+    /// Whether the member has learned of its removal and never restarts.
     pub(crate) retired: bool,
 }
 
@@ -121,7 +121,7 @@ impl Member {
         }
     }
 
-    /// Whether there is a process that may be started.
+    /// Whether the member is down and may be started.
     pub(crate) fn may_start(&self) -> bool {
         !self.is_up() && !self.awaiting_add && !self.retired
     }
@@ -130,12 +130,12 @@ impl Member {
         self.replica.is_some()
     }
 
-    /// The machine of this life.
+    /// The replica, if the member is running and has not restarted since `generation`.
     pub(crate) fn replica_for_generation(&mut self, generation: u64) -> Option<&mut Replica> {
         self.replica.as_mut().filter(|_| self.generation == generation)
     }
 
-    /// One more effect is carried out; true if the member stops instead.
+    /// Counts one effect towards a scheduled crash; returns true if the member must crash now.
     pub(crate) fn should_crash(&mut self) -> bool {
         match &mut self.crash_countdown {
             Some(0) => true,

@@ -1,4 +1,5 @@
-//! The membership by every committed change, worked out once more and by other means than the members do it.
+//! Reference model of the membership, computed from the committed changes independently of the replica's
+//! implementation.
 
 use crate::invariants::{CheckResult, Invariant, require};
 use berth_replica::{Change, Membership};
@@ -7,7 +8,7 @@ use std::collections::BTreeSet;
 /// All memberships so far.
 #[derive(Debug, Default)]
 pub(crate) struct MembershipHistory {
-    /// Each with the index of the entry that led to it; the first is the founders'.
+    /// Each membership with the index of the entry that produced it, starting with the initial membership.
     steps: Vec<(u64, Membership)>,
     committed: Vec<Change>,
     used_ids: BTreeSet<u64>,
@@ -22,7 +23,7 @@ impl MembershipHistory {
         }
     }
 
-    /// As of an applied entry, with the index of the entry that led to it.
+    /// The membership as of an applied index, and the index of the entry that produced it.
     pub(crate) fn at(&self, index: u64) -> Option<(u64, &Membership)> {
         let later = self.steps.partition_point(|(at, _)| *at <= index);
         let step = self.steps.get(later.checked_sub(1)?);
@@ -41,8 +42,8 @@ impl MembershipHistory {
         self.used_ids.contains(&id)
     }
 
-    /// Whether these holders are enough to commit an entry: a majority by the membership before it, or by the one before
-    /// that, for a leader may commit a change together with what follows it.
+    /// Whether the members that have an entry form a quorum. Either of the last two memberships before the
+    /// entry counts, because a leader may commit a change together with the entries after it.
     pub(crate) fn is_quorum(&self, index: u64, has_entry: impl Fn(u64) -> bool) -> bool {
         let before = self.steps.partition_point(|(at, _)| *at < index);
         let in_force = &self.steps[before.saturating_sub(2)..before];
@@ -51,7 +52,7 @@ impl MembershipHistory {
             .any(|(_, membership)| membership.is_quorum(&has_entry))
     }
 
-    /// An entry that changes the membership is committed; none ends a joint state.
+    /// Applies a committed membership change; `None` leaves joint consensus.
     pub(crate) fn commit(&mut self, index: u64, change: Option<Change>) -> CheckResult {
         let mut membership = self.newest().cloned().unwrap_or_default();
         let joint = membership.is_joint();

@@ -1,4 +1,4 @@
-//! What a member's log must hold, worked out from what it was given to write: the measure of what recovery finds.
+//! Reference model of a member's log, built from the writes it issued; recovery is checked against it.
 
 use crate::sim_fs::DiskError;
 use berth_replica::wal::{HEADER_BYTES, Position};
@@ -6,18 +6,19 @@ use berth_replica::{Entry, HardState, Membership, Persist, Recovered, SnapshotMe
 use berth_store::Store;
 use std::collections::{BTreeMap, VecDeque};
 
-/// A log with the snapshot it stands on.
+/// A log and its base snapshot.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LogState {
     pub(crate) snapshot: Option<(SnapshotMeta, Store)>,
-    /// Index and term of the snapshot with which the log was begun anew, if it ever was.
+    /// Index and term of the snapshot at which the log was last reset, if any.
     base: Option<Position>,
     pub(crate) entries: VecDeque<Entry>,
     pub(crate) hard_state: HardState,
 }
 
 impl LogState {
-    /// Carries out a write. A received snapshot voids the whole log: what stood behind its mark belonged to another one.
+    /// Applies a write. A received snapshot discards the whole log, since entries after its index belong to a
+    /// divergent log.
     pub(crate) fn write(
         &mut self,
         snapshot: Option<&(SnapshotMeta, Box<Store>)>,
@@ -56,7 +57,7 @@ impl LogState {
         self.entries.get(at)
     }
 
-    /// Whether this log proves the entry, by itself or by a snapshot that contains it.
+    /// Whether the log or its snapshot contains the entry.
     pub(crate) fn contains(&self, index: u64, term: u64) -> bool {
         index <= self.snapshot_index() || self.entry(index).is_some_and(|entry| entry.term == term)
     }
@@ -67,21 +68,21 @@ impl LogState {
         }
     }
 
-    /// Whether this log goes on from a snapshot: it reaches it, and was not overruled there.
+    /// Whether the log continues from the snapshot: it reaches the snapshot's index with the same term.
     fn matches_snapshot(&self, meta: &SnapshotMeta) -> bool {
         let entry = self.entry(meta.index);
         self.base == Some((meta.index, meta.term)) || entry.is_some_and(|entry| entry.term == meta.term)
     }
 
-    /// Whether these are the entries of this log that go on from a snapshot, or from nothing.
+    /// Whether `recovered` equals this log's entries after the snapshot, or all of them if there is none.
     fn suffix_equals(&self, meta: Option<&SnapshotMeta>, recovered: &[Entry]) -> bool {
         let index = meta.map_or(0, |meta| meta.index);
         let first = self
             .entries
             .front()
             .map_or(self.snapshot_index() + 1, |entry| entry.index);
-        // A snapshot that is older than what this log was cut to came back, and with it the entries from then on: they are
-        // compared with what was committed, as all are.
+        // Recovery fell back to a snapshot older than the model's compaction point, along with the entries
+        // after it. Like all entries, those are checked against the committed history.
         let fell_back = first > index + 1 && recovered.first().is_some_and(|entry| entry.index < first);
         let fits = fell_back || meta.is_none_or(|meta| self.matches_snapshot(meta));
         let expected = self.entries.iter().filter(|entry| fits && entry.index > index);
@@ -92,7 +93,7 @@ impl LogState {
     }
 }
 
-/// A write that a crash may have left or taken.
+/// An unsynced write, which may or may not survive a crash.
 #[derive(Debug)]
 struct Write {
     snapshot: Option<(SnapshotMeta, Box<Store>)>,
@@ -100,21 +101,21 @@ struct Write {
     hard_state: Option<HardState>,
 }
 
-/// What must be there, and what may be.
+/// The disk state that must survive a crash, and the writes that may.
 #[derive(Debug, Default)]
 pub(crate) struct Model {
-    /// What survives a crash.
+    /// The state that must survive a crash.
     pub(crate) synced: LogState,
-    /// Other terms, votes and commits that may stand on the disk as well: a snapshot beside them hid which of them it is.
+    /// Other hard states that may be on disk: a snapshot made them indistinguishable during recovery.
     ambiguous_hard_states: Vec<HardState>,
-    /// What a crash can take, oldest first.
+    /// Writes that a crash may lose, oldest first.
     unsynced: VecDeque<Write>,
-    /// Every snapshot that was ever begun.
+    /// Metadata and digest of every snapshot ever started.
     snapshots: BTreeMap<Position, (SnapshotMeta, u64)>,
 }
 
 impl Model {
-    /// A write begins.
+    /// Records the start of a write.
     pub(crate) fn begin(&mut self, persist: &Persist) {
         if let Some((meta, store)) = &persist.snapshot {
             self.begin_snapshot(meta, store);
@@ -126,7 +127,7 @@ impl Model {
         });
     }
 
-    /// Everything begun so far is safe.
+    /// Marks all started writes as durable.
     pub(crate) fn sync(&mut self) {
         for write in self.unsynced.drain(..) {
             let Write {
@@ -146,15 +147,15 @@ impl Model {
         self.snapshots.insert(position, (meta.clone(), store.digest()));
     }
 
-    /// A snapshot is safe.
+    /// Marks a snapshot as durable.
     pub(crate) fn save_snapshot(&mut self, meta: &SnapshotMeta, store: &Store) {
         if meta.index > self.synced.snapshot_index() {
             self.synced.snapshot = Some((meta.clone(), store.clone()));
         }
     }
 
-    /// Compares what was recovered with everything that may be: what is safe, followed by any number of the writes that
-    /// were begun after. Goes on from what was found. `older_snapshot` where the newest may have been damaged.
+    /// Checks that the recovered state is the synced state plus some prefix of the unsynced writes, then
+    /// adopts it. Set `older_snapshot` if the newest snapshot may be corrupt.
     pub(crate) fn check_recovery(
         &mut self,
         recovered: &Recovered,
@@ -182,7 +183,7 @@ impl Model {
             .flat_map(|state| self.matching_states(state, recovered, segment_bytes))
             .collect();
         let Some(state) = possible.first().cloned() else {
-            return broken("entries or promises are lost, or are not what was written");
+            return broken("entries or hard state are lost, or are not what was written");
         };
         self.ambiguous_hard_states = possible
             .into_iter()
@@ -196,7 +197,7 @@ impl Model {
         Ok(())
     }
 
-    /// What was safe, followed by any number of the writes that were begun after, as far as that is what was found.
+    /// All states, built from `state` plus a prefix of the unsynced writes, that match the recovered state.
     fn matching_states(
         &self,
         mut state: LogState,
@@ -225,13 +226,13 @@ impl Model {
 
     fn adopt(&mut self, mut state: LogState, recovered: &Recovered) {
         self.unsynced.clear();
-        // Where the log does not reach the snapshot it was begun anew, or more of it came back.
+        // If the modelled log does not reach the snapshot, the log was reset or older entries were recovered.
         if let Some((meta, _)) = recovered
             .snapshot
             .as_ref()
             .filter(|(meta, _)| !state.matches_snapshot(meta))
         {
-            // What came back begins right behind the snapshot, which may be what a later start falls back to.
+            // The recovered entries start right after the snapshot, which a later recovery may fall back to.
             if recovered
                 .entries
                 .first()
@@ -241,31 +242,31 @@ impl Model {
             }
             state.entries = recovered.entries.iter().cloned().collect();
             state.hard_state.clone_from(&recovered.hard_state);
-            // The log was told of the snapshot, and of these with it.
+            // Recovery wrote a snapshot record with the hard state, which resolves the ambiguity.
             self.ambiguous_hard_states.clear();
         }
         state.snapshot.clone_from(&recovered.snapshot);
         self.synced = state;
     }
 
-    /// What the snapshots tell beside their states, for planted bugs.
+    /// Mutable access to the snapshots' metadata, for planted bugs.
     pub(crate) fn snapshot_metas(&mut self) -> impl Iterator<Item = &mut SnapshotMeta> {
         self.snapshots.values_mut().map(|(meta, _)| meta)
     }
 
-    /// Gives up the log up to an index.
+    /// Compacts the log through an index.
     pub(crate) fn compact(&mut self, through: u64) {
         self.synced.compact(through);
     }
 }
 
-/// Planted: a snapshot forgets its membership.
+/// Planted bug: clears a snapshot's membership.
 pub(crate) fn clear_membership(meta: &mut SnapshotMeta) {
     meta.voters.clear();
     meta.membership = Membership::default();
 }
 
-/// Whether this is what was found.
+/// Whether `state` matches the recovered state.
 fn matches(state: &LogState, recovered: &Recovered) -> bool {
     let meta = recovered.snapshot.as_ref().map(|(meta, _)| meta);
     let (index, term) = meta.map_or((0, 0), |meta| (meta.index, meta.term));
@@ -278,8 +279,8 @@ fn matches(state: &LogState, recovered: &Recovered) -> bool {
     recovered.hard_state == hard_state && state.suffix_equals(meta, &recovered.entries)
 }
 
-/// Whether the beginning of a write was found that does not fit into a segment and so becomes several batches: the term
-/// and vote first, the commit last.
+/// Whether the recovered state matches a prefix of a write that exceeds a segment and so was split into
+/// batches: term and vote first, commit index last.
 fn matches_partial_write(
     state: &mut LogState,
     write: &Write,

@@ -1,4 +1,4 @@
-//! Who asks for what when, and which fault strikes when.
+//! Schedules client requests and injects faults.
 
 use crate::faults::Fault;
 use crate::invariants::CheckResult;
@@ -9,21 +9,21 @@ use crate::workload::{Outcome, key};
 use crate::world::{REQUEST_US, SimEvent, World};
 use berth_replica::{Input, Role};
 
-/// Watches open at most, so that a run stays short.
+/// Maximum open watches, to keep runs short.
 const MAX_WATCHES: usize = 24;
-/// A partition or a storm lasts about this long; the elections within it take one to three seconds.
+/// Typical duration of a partition or of heavy packet loss; an election during it takes one to three seconds.
 pub(crate) const PARTITION_US: u64 = 2_500_000;
 /// A pause or a slow disk lasts at most this long.
 const SLOW_US: u64 = 3_000_000;
-/// A slow disk takes so many times as long, at most.
+/// Maximum slowdown factor of a slow disk.
 const MAX_SLOWNESS: u64 = 30;
-/// A disk that fails does so within so many steps on files.
+/// Maximum file operations before an injected disk error.
 const FAILURE_STEPS: u64 = 40;
-/// A member that stops midway does so within so many effects.
+/// Maximum effects that a member executes before a scheduled crash.
 const MAX_EFFECTS_BEFORE_CRASH: u64 = 60;
 
 impl World {
-    /// The clients' turn.
+    /// Issues one round of client requests and schedules the next.
     pub(crate) fn run_clients(&mut self) -> CheckResult {
         if self.faults_stopped {
             return Ok(());
@@ -52,7 +52,7 @@ impl World {
         }
     }
 
-    /// What a request writes is to live so long.
+    /// Records the request's TTL, if any, in the oracle.
     fn record_ttl(&mut self, id: u64) {
         let call = self.workload.request(id).map(|request| request.call);
         if let Some(call) = call
@@ -62,7 +62,7 @@ impl World {
         }
     }
 
-    /// Now and then keys are written together, or their lease is renewed or ended.
+    /// Occasionally writes the key group in a transaction, or renews or deletes its lease.
     fn write_groups(&mut self) {
         if self.reduction.no_groups || self.workload.group_prng().below(8) > 0 {
             return;
@@ -142,7 +142,7 @@ impl World {
         let Some(id) = self.watches.nth_of(self.members[at].id, draw) else {
             return Ok(());
         };
-        // With a batch under way its events may still come.
+        // An unflushed batch may still produce events for the watch.
         if self.members[at].flush_due || self.members[at].paused_until > self.now || self.faults.batching {
             return Ok(());
         }
@@ -150,7 +150,7 @@ impl World {
         self.step(at, Input::Unwatch { id })
     }
 
-    /// A fault's turn.
+    /// Injects one fault and schedules the next.
     pub(crate) fn fault(&mut self) -> CheckResult {
         if self.faults_stopped {
             return Ok(());
@@ -173,7 +173,7 @@ impl World {
         self.count(fault.label());
         match fault {
             Fault::Crash if self.fault_prng.coin() => self.crash(at),
-            // It stops with the next write under way.
+            // Crash during the next write.
             Fault::Crash => self.members[at].crash_on_write = true,
             Fault::CrashMidway => {
                 self.members[at].crash_countdown = Some(self.fault_prng.below(MAX_EFFECTS_BEFORE_CRASH))
@@ -227,13 +227,13 @@ impl World {
         }
     }
 
-    /// Everything stops.
+    /// Crashes all members.
     pub(crate) fn power_cut(&mut self) {
         self.count("power cuts");
         (0..self.members.len()).for_each(|at| self.crash(at));
     }
 
-    /// Nobody and this member hear each other for a while.
+    /// Partitions this member from all others for a while.
     pub(crate) fn isolate(&mut self, id: u64) {
         let links = split(&self.ids(), &[id]);
         self.network.block(links);

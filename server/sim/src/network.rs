@@ -1,24 +1,25 @@
-//! The network between the members: what is lost, late, doubled or overtaken, and who cannot hear whom.
+//! The simulated network: message loss, delay, duplication, reordering and partitions.
 
 use crate::faults::Faults;
 use crate::prng::{PROBABILITY_SCALE, Prng};
 use std::collections::BTreeSet;
 
-/// A second copy may come this much later, when elections and restarts lie between.
+/// Maximum delay of a duplicate message; long enough to span elections and restarts.
 const MAX_DUPLICATE_DELAY_US: u64 = 6_000_000;
 
-/// How much longer a clogged link takes: longer than an election time-out, and out of order with what comes after.
+/// Extra latency of a clogged link: longer than an election timeout, so later messages overtake.
 const CLOG_US: u64 = 2_500_000;
 
-/// A snapshot takes about so long when nothing is wrong, so that the slowest is there before a request that needs it is given up.
+/// Typical duration of a snapshot transfer without faults; short enough that even the slowest finishes before
+/// a dependent request times out.
 const HEALTHY_TRANSFER_US: u64 = 8_000;
 
-/// What becomes of one transfer of a snapshot.
+/// The outcome of a snapshot transfer.
 #[derive(Debug)]
 pub(crate) struct Transfer {
-    /// When it arrives, if it does.
+    /// The delay until the snapshot arrives; `None` if it is lost.
     pub(crate) arrival: Option<u64>,
-    /// When the sender is told, and what.
+    /// The delay until the sender gets the result, and whether that result is success.
     pub(crate) report: (u64, bool),
 }
 
@@ -31,11 +32,11 @@ pub(crate) struct Network {
     delay_us: u64,
     transfer_loss: u64,
     transfer_us: u64,
-    /// Snapshots take so much longer.
+    /// Extra duration of each snapshot transfer.
     extra_transfer_us: u64,
-    /// One link takes so much longer.
+    /// The link with extra latency, if any.
     clogged: Option<(u64, u64)>,
-    /// Links from one member to another that lose everything.
+    /// Directed links that drop all messages.
     blocked: BTreeSet<(u64, u64)>,
     heavy_loss: bool,
 }
@@ -57,7 +58,7 @@ impl Network {
         }
     }
 
-    /// After how long the message arrives and a copy of it; none is a loss.
+    /// Returns the delivery delays of a message and of its duplicate; `None` means not delivered.
     pub(crate) fn send(&mut self, from: u64, to: u64) -> [Option<u64>; 2] {
         let lost = if self.heavy_loss {
             PROBABILITY_SCALE / 2
@@ -76,7 +77,7 @@ impl Network {
         arrivals
     }
 
-    /// Whether a message is damaged on its way, and which of its bytes.
+    /// Randomly decides whether to corrupt a message; returns the byte offset if so.
     pub(crate) fn corruption_offset(&mut self, length: usize) -> Option<usize> {
         if !self.prng.chance(self.corrupt) {
             return None;
@@ -88,7 +89,7 @@ impl Network {
         let duration = self.extra_transfer_us + self.prng.long_tailed(self.transfer_us);
         let back = self.prng.long_tailed(self.delay_us);
         let cut = self.prng.chance(self.transfer_loss) || self.blocks(from, to);
-        // The connection can also break when everything has arrived: the sender only sees that it broke.
+        // The connection can also break after all data has arrived; the sender then still sees a failure.
         let arrives = !cut || !self.blocks(from, to) && self.prng.chance(PROBABILITY_SCALE / 4);
         Transfer {
             arrival: arrives.then_some(duration),
@@ -100,22 +101,22 @@ impl Network {
         self.blocked.contains(&(from, to))
     }
 
-    /// Some link is not as it should be.
+    /// Whether any network fault is active.
     pub(crate) fn has_fault(&self) -> bool {
         self.heavy_loss || self.clogged.is_some() || !self.blocked.is_empty()
     }
 
-    /// Nothing that this member says arrives anywhere it should.
+    /// Whether any outgoing link of this member is blocked.
     pub(crate) fn has_blocked_link_from(&self, member: u64) -> bool {
         self.blocked.iter().any(|(from, _)| *from == member)
     }
 
-    /// Replaces the links that lose everything.
+    /// Replaces the set of blocked links.
     pub(crate) fn block(&mut self, links: impl IntoIterator<Item = (u64, u64)>) {
         self.blocked = links.into_iter().collect();
     }
 
-    /// One link takes very long from now on.
+    /// Sets or clears the link with extra latency.
     pub(crate) fn clog(&mut self, link: Option<(u64, u64)>) {
         self.clogged = link;
     }
@@ -124,7 +125,7 @@ impl Network {
         self.heavy_loss = heavy_loss;
     }
 
-    /// From now on nothing is lost or doubled.
+    /// Disables all network faults.
     pub(crate) fn heal(&mut self) {
         self.blocked.clear();
         self.heavy_loss = false;

@@ -1,21 +1,22 @@
-//! What members hear when the process of another one ends: its host closes the connections and refuses new ones. Some hear it of
-//! a leader that lives. The draws are of its own: a seed without this is what it would be if there were none.
+//! Simulates peer-down reports: when a member's process dies, its host closes connections and refuses new
+//! ones. Also generates false reports about a live leader. Uses a separate PRNG, so seeds without these
+//! reports are unaffected.
 
 use crate::prng::Prng;
 use crate::world::{SimEvent, World};
 
-/// A member hears it within this time.
+/// Maximum delay until a member detects that a peer is down.
 const MAX_DETECTION_DELAY_US: u64 = 20_000;
-/// The longest time between two false alarms.
+/// Maximum interval between false alarms.
 const MAX_FALSE_ALARM_INTERVAL_US: u64 = 4_000_000;
 
-/// Who hears what in one seed.
+/// The peer-down detection settings of one seed.
 #[derive(Debug)]
 pub(crate) struct PeerDownReports {
     prng: Prng,
-    /// Ends are heard of. Otherwise all hosts fall silent.
+    /// Whether crashes are reported to peers; otherwise a crashed host just stops responding.
     enabled: bool,
-    /// Leaders that live are taken for gone.
+    /// Whether live leaders are falsely reported as down.
     false_alarms: bool,
 }
 
@@ -31,7 +32,7 @@ impl PeerDownReports {
 }
 
 impl World {
-    /// A member has stopped: the others hear so, but for those whose links are cut.
+    /// Reports a member's crash to all peers that are not partitioned from it.
     pub(crate) fn broadcast_peer_down(&mut self, at: usize) {
         let peer = self.members[at].id;
         for other in (0..self.members.len()).filter(|other| *other != at) {
@@ -50,7 +51,7 @@ impl World {
         }
     }
 
-    /// Some members, or all, take the leader for gone.
+    /// Falsely reports the leader as down to some or all members.
     pub(crate) fn false_alarm(&mut self) {
         if self.faults_stopped {
             return;
@@ -76,7 +77,7 @@ impl World {
         self.schedule(delay, at, SimEvent::PeerDown { generation, peer });
     }
 
-    /// A member looks after itself again when it asked for that.
+    /// Schedules the wakeup that the replica requested, if any.
     pub(crate) fn schedule_wakeup(&mut self, at: usize) {
         let member = &self.members[at];
         let due = member.replica.as_ref().and_then(|replica| replica.next_wakeup());

@@ -1,4 +1,5 @@
-//! Planted bugs: each is a mistake that a real driver, disk or reader could make, to prove that the simulator sees it.
+//! Planted bugs: mistakes that a real driver, disk or WAL reader could make, injected to prove that the
+//! simulator detects them.
 
 use crate::invariants::Invariant;
 
@@ -9,47 +10,47 @@ pub enum PlantedBug {
     SendBeforeSync,
     /// A `Persist` is reported as done before its write is synced.
     PersistedBeforeSync,
-    /// A crash takes a synced term and vote.
+    /// A crash loses a synced term and vote.
     HardStateLost,
-    /// A crash takes synced entries.
+    /// A crash loses synced entries.
     EntriesLost,
     /// Some replies are delivered twice.
     ReplyTwice,
     /// Some replies are not delivered.
     ReplyLost,
-    /// Replies are given to the request that has waited longest.
+    /// Replies are delivered to the oldest pending request.
     ReplySwapped,
-    /// Quorum reads are served at once from what the member knows.
+    /// Quorum reads are served immediately from local state.
     ReadWithoutQuorum,
     /// Some events do not reach their watch.
     NotifyLost,
-    /// Nobody is told that a snapshot could not be sent.
+    /// A failed snapshot transfer is not reported to the sender.
     SnapshotReportLost,
     /// A member's clock jumps ahead by an hour now and then.
     ClockJump,
-    /// Damaged messages are taken.
+    /// Corrupt messages are accepted.
     FrameUnchecked,
-    /// A learner may become a voter however little of the log it has.
+    /// A learner can be promoted no matter how far it lags.
     PromoteEarly,
-    /// A member that was removed is started again, with the membership of before.
+    /// A removed member is restarted with its old membership.
     RemovedRestarts,
     /// A member comes back under its old id with an empty disk.
     IdReused,
     /// Snapshots are read without their membership.
     RosterLost,
-    /// Snapshots are read without the level of the commands that all members know.
+    /// Snapshots are read without their feature level.
     LevelLost,
     /// The log is written and reported as durable without a sync.
     SyncForgotten,
-    /// A sync that failed is taken for one that worked.
+    /// A failed sync is treated as successful.
     SyncErrorIgnored,
-    /// A segment gets its name before its bytes are durable.
+    /// A segment is renamed into place before it is synced.
     SegmentNamedBeforeSync,
-    /// Names in directories are not made durable.
+    /// Directories are not synced.
     NamesNotSynced,
-    /// A snapshot gets its name before its bytes are durable.
+    /// A snapshot is renamed into place before it is synced.
     SnapshotNamedBeforeSync,
-    /// The log says that a snapshot took the place of everything before that snapshot is there.
+    /// The WAL's snapshot record is written before the snapshot itself.
     MarkBeforeSnapshot,
     /// Term, vote and commit are not written.
     HardStateNotWritten,
@@ -57,50 +58,50 @@ pub enum PlantedBug {
     VoteNotWritten,
     /// Entries that replace others are not written.
     TruncationNotWritten,
-    /// The log is cut up to the newest snapshot, though the older one may be needed.
+    /// The log is compacted up to the newest snapshot, although the older one may be needed.
     LogCutTooFar,
-    /// A batch that was not finished counts as far as it came.
+    /// A torn batch is accepted as far as it was written.
     TornTailAccepted,
-    /// Records count whether or not their data is what was written.
+    /// Record checksums are not verified.
     ChecksumUnchecked,
-    /// A candidate takes a refused vote for a given one.
+    /// A candidate counts a rejected vote as granted.
     RefusalTakenForVote,
-    /// A voter's refusal leaves it as a vote.
+    /// A vote rejection is sent as a granted vote.
     VoteGivenTwice,
-    /// A member shows less of its log than it has committed.
+    /// A member reports a last index below its commit index.
     LogShownShort,
     /// A received snapshot is not the one that was sent.
     SnapshotAltered,
-    /// Some writes move the index on without an event.
+    /// Some writes advance the index without an event.
     IndexWithoutEvent,
-    /// The driver asks once more for what timed out.
+    /// The driver retries requests that timed out.
     RetriedByDriver,
-    /// Seconds to live are taken for a thousand times as many.
+    /// TTLs are multiplied by 1000.
     TtlMisread,
     /// A snapshot is reported as durable before it is written.
     SnapshotReportedEarly,
-    /// Votes do not arrive.
+    /// Vote responses are lost.
     VotesLost,
     /// One member gets no entries after the faults, and its clients are served by the leader.
     MemberHidden,
-    /// Some messages lose their end on the way and count as whole.
+    /// Some messages are truncated in transit without detection.
     FrameShort,
     /// The driver panics when a certain member leads.
     DriverPanics,
-    /// The log holds hardly anything for members that lag.
+    /// Almost no log is retained for lagging members.
     LogKeptShort,
-    /// Ranges of v3 are served at once from what the member knows.
+    /// v3 range requests are served immediately from local state.
     V3ReadWithoutQuorum,
-    /// A member calls a lease renewed, and the leader does not hear of that.
+    /// A member acknowledges a lease renewal that the leader never records.
     V3RenewalNotNoted,
-    /// An answer to a watch ends within a revision.
+    /// A watch response ends in the middle of a revision.
     V3RevisionDivided,
-    /// An answer to a watch names the newest revision though events before it are still to come.
+    /// A watch response reports the latest revision although earlier events are still pending.
     V3ProgressEarly,
 }
 
 impl PlantedBug {
-    /// Those of the driver and the network.
+    /// Bugs in the driver and the network.
     pub const DRIVER_BUGS: [PlantedBug; 12] = [
         PlantedBug::SendBeforeSync,
         PlantedBug::PersistedBeforeSync,
@@ -116,7 +117,7 @@ impl PlantedBug {
         PlantedBug::FrameUnchecked,
     ];
 
-    /// Those that matter when the membership changes.
+    /// Bugs that need membership changes.
     pub const MEMBERSHIP_BUGS: [PlantedBug; 4] = [
         PlantedBug::PromoteEarly,
         PlantedBug::RemovedRestarts,
@@ -124,7 +125,7 @@ impl PlantedBug {
         PlantedBug::RosterLost,
     ];
 
-    /// Those of the durable half.
+    /// Storage bugs.
     pub const STORAGE_BUGS: [PlantedBug; 12] = [
         PlantedBug::SyncForgotten,
         PlantedBug::SyncErrorIgnored,
@@ -140,7 +141,7 @@ impl PlantedBug {
         PlantedBug::ChecksumUnchecked,
     ];
 
-    /// Those for the checks that none of the others comes to.
+    /// Bugs that exercise invariants which no other bug violates.
     pub const INVARIANT_COVERAGE_BUGS: [PlantedBug; 14] = [
         PlantedBug::RefusalTakenForVote,
         PlantedBug::VoteGivenTwice,
@@ -158,7 +159,7 @@ impl PlantedBug {
         PlantedBug::LevelLost,
     ];
 
-    /// Those of the v3 API.
+    /// Bugs in the v3 API.
     pub const V3_BUGS: [PlantedBug; 4] = [
         PlantedBug::V3ReadWithoutQuorum,
         PlantedBug::V3RenewalNotNoted,
@@ -166,7 +167,7 @@ impl PlantedBug {
         PlantedBug::V3ProgressEarly,
     ];
 
-    /// All of them.
+    /// All planted bugs.
     pub fn all() -> impl Iterator<Item = PlantedBug> {
         PlantedBug::DRIVER_BUGS
             .into_iter()
@@ -176,7 +177,7 @@ impl PlantedBug {
             .chain(PlantedBug::V3_BUGS)
     }
 
-    /// The check that has to find it, where any other one would not do.
+    /// The invariant that must detect this bug; `None` if any will do.
     pub fn expected_invariant(self) -> Option<Invariant> {
         let pairs = [
             (PlantedBug::FrameUnchecked, Invariant::CommittedPrefix),
@@ -203,23 +204,23 @@ impl PlantedBug {
         own.map(|(_, invariant)| invariant)
     }
 
-    /// Whether a run with this failure found it.
+    /// Whether a violation of `invariant` counts as detecting this bug.
     pub fn is_detected_by(self, invariant: Invariant) -> bool {
         self.expected_invariant()
             .is_none_or(|expected| expected == invariant)
     }
 
-    /// The one of that name, as `Debug` writes it.
+    /// Parses a bug from its `Debug` name.
     pub fn from_name(name: &str) -> Option<PlantedBug> {
         PlantedBug::all().find(|plant| format!("{plant:?}") == name)
     }
 
-    /// Whether it only matters to clients of v3.
+    /// Whether the bug affects only v3 clients.
     pub fn needs_v3(self) -> bool {
         PlantedBug::V3_BUGS.contains(&self)
     }
 
-    /// Whether it only matters when the membership changes.
+    /// Whether the bug needs membership changes.
     pub fn needs_churn(self) -> bool {
         PlantedBug::MEMBERSHIP_BUGS.contains(&self)
     }

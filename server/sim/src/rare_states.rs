@@ -1,9 +1,9 @@
-//! Rare states: which of them a run came to. The table of them tells what the seeds really try.
+//! Coverage counters for rare states, which show what the seeds actually exercise.
 
 use crate::world::World;
 use berth_replica::{Change, Role, Status};
 
-/// What is worth to be reached, beside the faults themselves. A run counts each as often as it comes to it.
+/// Coverage labels of the states worth reaching, apart from the faults themselves. Every occurrence is counted.
 pub const RARE_STATES: [&str; 39] = [
     "one member",
     "three members",
@@ -76,7 +76,7 @@ impl World {
         }
     }
 
-    /// A member is about to stop.
+    /// Records coverage for a member that is about to crash.
     pub(crate) fn cover_crash(&mut self, at: usize) {
         if self.is_leader(at) {
             self.count("crash of a leader");
@@ -93,14 +93,14 @@ impl World {
         }
     }
 
-    /// What the crash of a disk tore.
+    /// Records coverage for the writes torn by a crash.
     pub(crate) fn cover_torn_writes(&mut self, at: usize) {
         for (label, times) in self.members[at].disk.take_torn_writes() {
             *self.coverage.entry(label).or_default() += times;
         }
     }
 
-    /// A membership change is asked for.
+    /// Records coverage for a requested membership change.
     pub(crate) fn cover_change_request(&mut self, at: usize, change: &Change) {
         if self.is_leader(at)
             && *change
@@ -112,7 +112,7 @@ impl World {
         }
     }
 
-    /// A membership change was made.
+    /// Records coverage for an applied membership change.
     pub(crate) fn cover_applied_change(&mut self, change: &Change) {
         match change {
             Change::Promote { .. } | Change::Replace { .. } if self.network.has_fault() => {
@@ -129,7 +129,7 @@ impl World {
         }
     }
 
-    /// A write is answered by the member that took it under this reign.
+    /// Records coverage if the leader changed between proposing a write and replying to it.
     pub(crate) fn cover_write_reply(&mut self, at: usize, at_proposal: Option<(u64, u64)>) {
         let now = self.term_and_leader(at);
         if at_proposal.is_some_and(|(term, leader)| leader != 0 && term < now.0 && leader != now.1) {

@@ -1,31 +1,31 @@
-//! What is left out of a seed, so that a failure is found with less around it. What is left out is drawn all the same:
-//! nothing else moves.
+//! Disables parts of a run to minimize a failure. Disabled parts still consume their random numbers, so the
+//! rest of the run is unchanged.
 
 use crate::faults::RandomFault;
 use std::fmt;
 
-/// What is left out of a seed.
+/// The parts of a run to disable.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Reduction {
-    /// Load and faults end then, in microseconds of virtual time.
+    /// When load and faults stop, in microseconds of virtual time.
     pub load_us: Option<u64>,
-    /// Only these turns of faults are taken, counted from 0.
+    /// Inject only these fault rounds, counted from 0.
     pub only_faults: Option<Vec<u64>>,
-    /// Faults that do not strike by chance.
+    /// Probabilistic faults to disable.
     pub disabled_faults: Vec<RandomFault>,
-    /// Only every so manieth request is made; 0 and 1: all.
+    /// Send only every Nth request; 0 and 1 send all.
     pub request_stride: u64,
-    /// No watch is opened.
+    /// Disables watches.
     pub no_watches: bool,
-    /// No keys are written together.
+    /// Disables transactional writes of the key group.
     pub no_groups: bool,
-    /// No fault waits for a rare state.
+    /// Disables targeted faults, which trigger on rare states.
     pub no_targeted_faults: bool,
-    /// Nobody hears that the process of another member is gone.
+    /// Disables peer-down reports.
     pub no_peer_down: bool,
-    /// Time passes for keys also where a full disk takes no renewals.
+    /// Keeps expiry running even while a full disk prevents renewals.
     pub no_expiry_pause: bool,
-    /// The run ends after so many things that happened, without a verdict.
+    /// Stop after this many events, without a verdict.
     pub until: Option<u64>,
 }
 
@@ -39,7 +39,7 @@ impl Reduction {
     }
 }
 
-/// As the command line reads it.
+/// Formats the reduction as command-line flags.
 impl fmt::Display for Reduction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(load_us) = self.load_us {

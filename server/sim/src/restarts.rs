@@ -1,4 +1,4 @@
-//! The lives of a member: its start from what its disk holds, and its sudden end.
+//! Member lifecycle: starting from disk, and crashing.
 
 use crate::invariants::{CheckResult, Invariant, Violation};
 use crate::member::Clock;
@@ -9,7 +9,7 @@ use crate::sim_fs::{CrashMode, DiskError};
 use crate::world::{SimEvent, World};
 use berth_replica::{Replica, ReplicaConfig};
 
-/// A member is down about this long.
+/// Typical downtime of a crashed member.
 const RESTART_US: u64 = 600_000;
 
 impl World {
@@ -70,7 +70,7 @@ impl World {
         self.flush(at, generation)
     }
 
-    /// The power goes, or the disk fails, before a member is up again.
+    /// Handles a power or disk failure during recovery.
     fn on_start_failure(&mut self, at: usize, prng: &mut Prng) {
         let member = &mut self.members[at];
         let (id, generation) = (member.id, member.generation);
@@ -83,7 +83,7 @@ impl World {
         self.schedule(delay, at, SimEvent::Start { generation });
     }
 
-    /// A member stops at this very moment.
+    /// Crashes a member immediately.
     pub(crate) fn crash(&mut self, at: usize) {
         if !self.members[at].is_up() {
             return;

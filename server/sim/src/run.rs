@@ -1,4 +1,4 @@
-//! One run from its seed to its verdict.
+//! Runs the simulation for one seed.
 
 use crate::faults::Faults;
 use crate::invariants::{CheckResult, Invariant, Violation, require};
@@ -10,63 +10,63 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-/// A healed cluster has a leader within this: two of the longest election time-outs and some messages.
+/// A healed cluster must elect a leader within this time: two maximum election timeouts plus some message delays.
 const ELECTION_US: u64 = 5_000_000;
-/// So many elections may fail in that time because candidates stand at the same moment; then there is as much time again.
+/// If at least this many terms passed with split votes, the election deadline is doubled.
 const SPLIT_TERMS: u64 = 2;
-/// A write or read in a healed cluster is answered within this.
+/// A healed cluster must complete a write or read within this time.
 const RESPONSE_TIMEOUT_US: u64 = 1_500_000;
-/// More than the longest time to live, and the time to notice.
+/// Longer than the maximum TTL plus the time to detect expiry.
 const EXPIRY_US: u64 = (crate::workload::MAX_TTL + 2) * 1_000_000;
 
-/// What to play.
+/// The options of a simulation run.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Everything is drawn from it.
+    /// The seed for all randomness.
     pub seed: u64,
-    /// Members of the cluster.
+    /// The initial cluster size.
     pub members: u64,
     /// Whether members join, are promoted, removed and replaced meanwhile.
     pub churn: bool,
-    /// Whether clients of the v3 API are at work too.
+    /// Whether to run v3 clients too.
     pub v3: bool,
     /// A bug to plant.
     pub plant: Option<PlantedBug>,
-    /// What is left out.
+    /// The parts of the run to disable.
     pub reduction: Reduction,
-    /// Whether to keep lines to read.
+    /// Whether to record a human-readable trace.
     pub trace: bool,
 }
 
-/// What came of it.
+/// The result of a simulation run.
 #[derive(Debug)]
 pub struct Outcome {
     /// The hash of the trace.
     pub hash: u64,
-    /// How many things happened.
+    /// The number of trace events.
     pub events: u64,
     /// How many entries were committed.
     pub committed: u64,
-    /// How many turns faults had, whether or not they were taken.
+    /// The number of fault rounds, including skipped ones.
     pub fault_rounds: u64,
-    /// How often what was exercised.
+    /// Hit counts by coverage label.
     pub coverage: BTreeMap<&'static str, u64>,
     /// The trace, if it was asked for.
     pub trace: Vec<String>,
-    /// The first broken invariant.
+    /// The first invariant violation.
     pub failure: Option<Failure>,
 }
 
-/// A broken invariant, and when it broke.
+/// An invariant violation and when it occurred.
 #[derive(Clone, Debug)]
 pub struct Failure {
-    /// Which.
+    /// The violated invariant.
     pub invariant: Invariant,
-    /// What was seen.
+    /// A description of the violation.
     pub detail: String,
     /// Virtual time in microseconds.
     pub at_us: u64,
-    /// How many things had happened.
+    /// The number of trace events before the violation.
     pub event: u64,
 }
 
@@ -81,7 +81,7 @@ impl fmt::Display for Failure {
 }
 
 impl Options {
-    /// A seed as it is.
+    /// Default options for a seed and cluster size.
     pub fn new(seed: u64, members: u64) -> Options {
         Options {
             seed,
@@ -94,7 +94,7 @@ impl Options {
         }
     }
 
-    /// The command that plays this again.
+    /// The command that reproduces this run.
     pub fn command(&self) -> String {
         let churn = if self.churn { " --churn" } else { "" };
         let v3 = if self.v3 { " --v3" } else { "" };
@@ -109,7 +109,7 @@ impl Options {
     }
 }
 
-/// Plays one seed.
+/// Simulates one seed.
 pub fn run(options: &Options) -> Outcome {
     let faults = Faults::random(
         &mut Prng::new(options.seed, "faults"),
@@ -152,7 +152,7 @@ fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
     let owned = panic.downcast_ref::<String>().cloned();
     owned
         .or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()))
-        .unwrap_or_else(|| "a panic without a text".to_owned())
+        .unwrap_or_else(|| "a panic without a message".to_owned())
 }
 
 fn simulate(world: &mut World) -> CheckResult {
@@ -170,19 +170,19 @@ fn simulate(world: &mut World) -> CheckResult {
     world.check_histories()
 }
 
-/// After all was healed: a leader, writes and reads that work, and one state.
+/// Checks that after the faults stop a leader is elected, writes and reads succeed, and the members converge.
 fn check_liveness(world: &mut World) -> CheckResult {
     let quiet = world.quiescent_at();
     world.run_until(quiet)?;
     let before = world.highest_term();
     world.run_until(quiet + ELECTION_US)?;
     if world.check_elected().is_err() && world.highest_term() >= before + SPLIT_TERMS {
-        // Each time two candidates had half of the votes each.
+        // The elections ended in split votes.
         world.count("elections split");
         world.run_until(quiet + 2 * ELECTION_US)?;
     }
     world.check_elected()?;
-    // What waits from before may still hold all places.
+    // Requests from the fault phase may still fill the pending queues.
     let request_timeout = world.limits.request_timeout_ms * 1_000 * 11 / 10;
     let drained_at = quiet + ELECTION_US.max(request_timeout).max(EXPIRY_US);
     world.run_until(drained_at.max(world.now))?;

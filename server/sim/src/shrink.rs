@@ -1,13 +1,13 @@
-//! Makes a failing run smaller: less time, fewer faults, fewer requests, as long as the same invariant breaks.
+//! Shrinks a failing run: less time, fewer faults and fewer requests, as long as the same invariant is violated.
 
 use crate::faults::RandomFault;
 use crate::reduction::Reduction;
 use crate::run::{Failure, Options, Outcome, run};
 
-/// Runs spent on one failure at most: some minutes, and by then little more is gained.
+/// Maximum runs per failure. They take a few minutes, and more would gain little.
 const MAX_RUNS: u64 = 160;
 
-/// A failing run that is being made smaller.
+/// The state of shrinking a failing run.
 struct Shrinker {
     best: Options,
     failure: Failure,
@@ -15,8 +15,8 @@ struct Shrinker {
     runs: u64,
 }
 
-/// A smaller run that breaks the same invariant, with what it shows; the same run if none is found. The outcome is the
-/// one of the run as it is.
+/// Returns a smaller run that violates the same invariant, and its failure; the original run if there is
+/// none. `outcome` is the result of running `options`.
 pub fn shrink(options: &Options, outcome: &Outcome) -> Option<(Options, Failure)> {
     let mut shrinker = Shrinker {
         best: Options {
@@ -37,7 +37,7 @@ pub fn shrink(options: &Options, outcome: &Outcome) -> Option<(Options, Failure)
 }
 
 impl Shrinker {
-    /// Whether the same invariant breaks with this left out too; then it stays left out.
+    /// Tries a further reduction and keeps it if the same invariant is still violated.
     fn try_without(&mut self, change: impl FnOnce(&mut Reduction)) -> bool {
         if self.runs == MAX_RUNS {
             return false;
@@ -56,7 +56,7 @@ impl Shrinker {
         true
     }
 
-    /// Ends the load earlier: first where it broke, then by halves of what is left.
+    /// Shortens the load phase: first to the time of the failure, then by bisection.
     fn shorten_load(&mut self) {
         let at_us = self.failure.at_us;
         self.try_without(|reduction| {
@@ -74,7 +74,7 @@ impl Shrinker {
         }
     }
 
-    /// Leaves out runs of faults, long ones first, down to single ones.
+    /// Removes ranges of faults, halving the range length down to single faults.
     fn drop_faults(&mut self) {
         let all = self.best.reduction.only_faults.clone();
         let mut kept: Vec<u64> = all.unwrap_or_else(|| (0..self.fault_rounds).collect());
@@ -109,7 +109,7 @@ impl Shrinker {
         self.try_without(|reduction| reduction.no_expiry_pause = true);
     }
 
-    /// Makes fewer requests.
+    /// Reduces the number of requests.
     fn thin(&mut self) {
         let mut thin = 64;
         while thin > 1 && !self.try_without(|reduction| reduction.request_stride = thin) {

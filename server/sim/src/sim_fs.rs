@@ -1,4 +1,4 @@
-//! A simulated disk: files as bytes, of which a crash takes what no sync has covered, in whole, in part or in any order.
+//! A simulated in-memory disk. A crash may lose unsynced writes entirely, partially or out of order.
 
 use crate::prng::Prng;
 use crate::torn_writes::{self, TornWrites};
@@ -8,23 +8,23 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-/// What a disk writes at once: bytes of one sector are old or new together, unless the write itself is torn.
+/// The atomic write unit: a sector is either all old or all new, unless the write itself is torn.
 const SECTOR_BYTES: usize = 512;
 
-/// Why a step on the simulated disk, or what is made of them, failed.
+/// An error from the simulated disk or the storage built on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum DiskError {
-    /// The power is gone: nothing more happens.
+    /// Power failed; no further operation succeeds.
     PowerLoss,
-    /// The disk refused.
+    /// An I/O error.
     Io,
     /// The disk is full.
     NoSpace,
-    /// The log refused.
+    /// A WAL error.
     Wal(WalError),
-    /// A snapshot is not what was written.
+    /// A snapshot is corrupt.
     Snapshot(&'static str),
-    /// What was recovered is not what was written.
+    /// The recovered state does not match the reference model.
     ModelMismatch(&'static str),
 }
 
@@ -49,15 +49,15 @@ impl From<WalError> for DiskError {
     }
 }
 
-/// What a crash leaves of the steps that no sync has covered.
+/// Which unsynced operations survive a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CrashMode {
-    /// All of them: only the process ended.
+    /// All survive: only the process crashed.
     KeepAll,
     KeepNone,
-    /// Those before some moment; the one of that moment up to any byte.
+    /// Operations before a random point survive; the write at that point is torn at a random byte.
     KeepPrefix,
-    /// Any of the names, and any sectors of any files.
+    /// A random subset of directory operations and file sectors survives.
     KeepRandomSectors,
 }
 
@@ -75,18 +75,18 @@ impl CrashMode {
     }
 }
 
-/// Planted: syncs that are forgotten.
+/// Planted bugs: which syncs are skipped.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SkippedSyncs {
-    /// Of segments that are written to.
+    /// Skip syncs of WAL appends.
     pub(crate) segments: bool,
-    /// Of segments that are made.
+    /// Skip syncs of preallocated segments.
     pub(crate) temp_segments: bool,
-    /// Of snapshots.
+    /// Skip syncs of snapshots.
     pub(crate) snapshots: bool,
-    /// Of names.
+    /// Skip directory syncs.
     pub(crate) directories: bool,
-    /// What the disk refused is taken for done.
+    /// Ignore sync errors.
     pub(crate) errors: bool,
 }
 
@@ -97,19 +97,19 @@ struct UnsyncedWrite {
     bytes: Vec<u8>,
 }
 
-/// How a crash left a change.
+/// How a crash tore a write.
 enum Torn {
-    /// Whole, or not at all.
+    /// The write survived completely or not at all.
     Not,
-    /// Up to this byte.
+    /// The write survived up to this byte.
     After(usize),
-    /// Some of its sectors.
+    /// Only some sectors survived.
     Sectors,
 }
 
 #[derive(Debug, Default)]
 struct Content {
-    /// As a reader finds it.
+    /// The contents visible to readers, including unsynced writes.
     visible: Vec<u8>,
     durable: Vec<u8>,
     unsynced: Vec<UnsyncedWrite>,
@@ -153,16 +153,16 @@ pub(crate) struct DiskContent {
     unsynced: Vec<(u64, DirOp)>,
     next_file: u64,
     order: u64,
-    /// The power goes after so many more steps.
+    /// Power fails after this many more operations.
     pub(crate) power_loss_countdown: Option<u64>,
-    /// A step fails after so many more.
+    /// An I/O error occurs after this many more operations.
     pub(crate) error_countdown: Option<u64>,
     pub(crate) full: bool,
     pub(crate) skipped_syncs: SkippedSyncs,
     salts: Prng,
-    /// What crashes have torn.
+    /// Counts of the writes torn by crashes.
     pub(crate) torn_writes: TornWrites,
-    /// Some tears are moved to the end of a record.
+    /// Whether some writes are torn exactly at a record boundary.
     pub(crate) tear_at_boundaries: bool,
 }
 
@@ -185,7 +185,7 @@ impl DiskContent {
         }
     }
 
-    /// One more step; an error if it is not taken.
+    /// Counts one operation; fails if an injected fault is due.
     fn step(&mut self) -> Result<(), DiskError> {
         self.order += 1;
         match &mut self.power_loss_countdown {
@@ -235,7 +235,7 @@ impl DiskContent {
         let ignore_errors = self.skipped_syncs.errors;
         let content = self.content(file)?;
         if step == Err(DiskError::Io) {
-            // The system tells it once, and drops what it could not write.
+            // The kernel reports an fsync error once and drops the dirty pages.
             content.unsynced.clear();
             return if ignore_errors { Ok(()) } else { step };
         }
@@ -260,7 +260,7 @@ impl DiskContent {
         done.iter().for_each(|(_, step)| step.apply(&mut self.durable));
     }
 
-    /// The power comes back: what the crash left is all there is.
+    /// Simulates a crash and reboot: only the surviving data remains.
     pub(crate) fn crash(&mut self, mode: CrashMode, prng: &mut Prng) {
         self.power_loss_countdown = None;
         self.error_countdown = None;
@@ -302,7 +302,7 @@ impl DiskContent {
             .retain(|file, _| names.values().any(|named| named == file));
     }
 
-    /// The order of one of the steps that are not synced.
+    /// Picks the sequence number of a random unsynced operation.
     fn crash_point(&self, mode: CrashMode, prng: &mut Prng) -> u64 {
         if mode != CrashMode::KeepPrefix {
             return 0;
@@ -314,14 +314,14 @@ impl DiskContent {
         prng.pick(&orders).unwrap_or(0)
     }
 
-    /// The files with their names.
+    /// The paths and contents of all files.
     pub(crate) fn iter_files(&self) -> impl Iterator<Item = (&Path, &[u8])> {
         self.names
             .iter()
             .filter_map(|(path, file)| Some((path.as_path(), self.files.get(file)?.visible.as_slice())))
     }
 
-    /// Bits of a file change by themselves.
+    /// Flips bits in a file to simulate bit rot.
     pub(crate) fn flip(&mut self, path: &Path, offset: usize, bits: u8) {
         let content = self.names.get(path).and_then(|file| self.files.get_mut(file));
         if let Some(content) = content {
@@ -333,7 +333,7 @@ impl DiskContent {
         }
     }
 
-    /// Planted: a file is made something else.
+    /// Planted bug: replaces a file's contents.
     pub(crate) fn forge(&mut self, path: &Path, bytes: Vec<u8>) {
         let content = self.names.get(path).and_then(|file| self.files.get_mut(file));
         if let Some(content) = content {
@@ -342,7 +342,7 @@ impl DiskContent {
         }
     }
 
-    /// Planted: everything is gone.
+    /// Planted bug: erases the disk.
     pub(crate) fn wipe(&mut self) {
         self.files.clear();
         self.names.clear();
@@ -360,7 +360,7 @@ impl Content {
         self.durable[offset..end].copy_from_slice(bytes);
     }
 
-    /// As much of a change as the crash left.
+    /// Applies the part of an unsynced write that survives the crash.
     fn apply_surviving(
         &mut self,
         change: &UnsyncedWrite,
@@ -405,7 +405,7 @@ impl Content {
     }
 }
 
-/// A handle that the log writes through.
+/// A shared handle to the simulated disk, used by the WAL.
 #[derive(Clone, Debug)]
 pub(crate) struct SimFs(pub(crate) Rc<RefCell<DiskContent>>);
 
@@ -527,7 +527,7 @@ mod tests {
         SimFs(Rc::new(RefCell::new(DiskContent::new(Prng::new(1, "salts")))))
     }
 
-    /// A file of 2,000 synced ones, and 1,500 twos over them that are not synced.
+    /// A file of 2,000 synced bytes of value 1, overwritten by 1,500 unsynced bytes of value 2.
     fn half_written() -> SimFs {
         let disk = empty_disk();
         let path = Path::new(FILE);

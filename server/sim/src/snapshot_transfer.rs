@@ -1,4 +1,4 @@
-//! Snapshots on their way: to the disk of their member, and to others that are too far behind.
+//! Simulates saving snapshots to disk and sending them to lagging members.
 
 use crate::invariants::{CheckResult, Invariant, Violation, require};
 use crate::plant::PlantedBug;
@@ -37,7 +37,7 @@ impl World {
         if let (Some(after), Some(receiver), false) = (transfer.arrival, receiver, hidden) {
             let mut store = round_trip(store).map_err(|error| Violation {
                 invariant: Invariant::State,
-                detail: format!("a snapshot does not come back from its bytes: {error}"),
+                detail: format!("a snapshot does not survive an encoding round trip: {error}"),
             })?;
             if self.planted(PlantedBug::SnapshotAltered) {
                 let _moved = store.apply(&Kind::Bump.into());
@@ -97,8 +97,8 @@ impl World {
         self.step(at, Input::SnapshotSaved { index })
     }
 
-    /// A snapshot that has arrived is of use: behind it, its sender still has all that was written meanwhile. `mark` is the term in
-    /// which it was sent and its index.
+    /// Checks that the sender of a delivered snapshot still has all entries after it. `position` is the term
+    /// in which it was sent and its index.
     pub(crate) fn check_log_retained_after_snapshot(
         &self,
         at: usize,
@@ -116,7 +116,7 @@ impl World {
             return Ok(());
         };
         if sender.snapshot_transfers.get(&to) != Some(&self.now) {
-            // Another one was sent after it.
+            // A newer snapshot has been sent since.
             return Ok(());
         }
         let status = replica.status();
@@ -126,7 +126,7 @@ impl World {
         let (Some(first), Some(receiver), true) = (sender.log.entries.front(), receiver, still_leader) else {
             return Ok(());
         };
-        // It may have come further since.
+        // The receiver may have advanced past the snapshot.
         let has = index.max(receiver.log.last());
         require(first.index <= has + 1, Invariant::Outrun, || {
             format!(

@@ -1,5 +1,5 @@
-//! The snapshots of one member on its simulated disk. The database that holds a snapshot in the node is no part of this: an
-//! snapshot is a file that is there whole, with its checksum, or not at all, and is made durable and named as the node does it.
+//! A member's snapshots on the simulated disk. The node's snapshot database is not simulated: a snapshot is a
+//! checksummed file that is either complete or absent, and is synced and renamed as in the node.
 
 use crate::sim_fs::{DiskError, SimFs};
 use berth_checker::prng::mix64;
@@ -12,17 +12,18 @@ use std::path::{Path, PathBuf};
 
 const DIR: &str = "snapshots";
 
-/// The bytes that stand for a snapshot: some sectors, so that one can be torn.
+/// Size of a placeholder snapshot file: several sectors, so that it can be torn.
 const SNAPSHOT_FILE_BYTES: usize = 1_200;
 
-/// States remembered by the bytes that stand for them: more than are begun and given up while two are kept.
+/// Number of states kept in memory for placeholder files; more than the snapshots that can be started and
+/// abandoned while two are retained.
 const MAX_CACHED_STATES: usize = 64;
 
 #[derive(Debug)]
 pub(crate) struct SnapshotFiles {
     files: SimFs,
     retained: RefCell<RetainedSnapshots>,
-    /// What the bytes of a snapshot stand for.
+    /// The state that each placeholder file represents, by file number.
     states: RefCell<BTreeMap<u64, (SnapshotMeta, Store)>>,
     next: u64,
 }
@@ -37,7 +38,7 @@ impl SnapshotFiles {
         }
     }
 
-    /// Looks at what is there, after removing what was never finished.
+    /// Removes incomplete snapshots and lists the rest.
     pub(crate) fn open(&self) -> Result<(), DiskError> {
         let mut retained = Vec::new();
         for path in self.files.list(Path::new(DIR))? {
@@ -85,12 +86,12 @@ impl SnapshotFiles {
         Ok(())
     }
 
-    /// The log is needed from this index on.
+    /// The first log index to retain.
     pub(crate) fn keep_from(&self) -> u64 {
         self.retained.borrow().keep_from()
     }
 
-    /// What the snapshots tell beside their states, for planted bugs.
+    /// Mutable access to the snapshots' metadata, for planted bugs.
     pub(crate) fn snapshot_metas(&mut self) -> impl Iterator<Item = &mut SnapshotMeta> {
         self.states.get_mut().values_mut().map(|(meta, _)| meta)
     }
@@ -112,8 +113,8 @@ impl SavedSnapshots for SnapshotFiles {
         let (meta, store) = states
             .get(&number)
             .filter(|(meta, _)| (meta.index, meta.term) == position)
-            .ok_or(DiskError::Snapshot("another snapshot stands here"))?;
-        let store = round_trip(store).map_err(|_| DiskError::Snapshot("it is no state"))?;
+            .ok_or(DiskError::Snapshot("the file contains a different snapshot"))?;
+        let store = round_trip(store).map_err(|_| DiskError::Snapshot("cannot decode the state"))?;
         Ok((meta.clone(), store))
     }
 
@@ -146,7 +147,7 @@ fn snapshot_path(position: Position) -> PathBuf {
     Path::new(DIR).join(RetainedSnapshots::name(position))
 }
 
-/// The bytes that stand for a snapshot, each of which tells its number.
+/// The contents of a placeholder snapshot file, all derived from its number.
 fn placeholder_bytes(number: u64) -> Vec<u8> {
     let values = (0..).map(|at| if at == 0 { number } else { mix64(number ^ at << 32) });
     values
@@ -155,7 +156,7 @@ fn placeholder_bytes(number: u64) -> Vec<u8> {
         .collect()
 }
 
-/// A state that was made into chunks and back.
+/// Encodes the store as snapshot chunks and restores it.
 pub(crate) fn round_trip(store: &Store) -> Result<Store, SnapshotError> {
     restore(store.chunks())
 }

@@ -1,12 +1,12 @@
-//! The table of what the played seeds came to.
+//! The coverage table of the simulated seeds.
 
 use berth_sim::{Fault, RARE_STATES};
 use std::collections::BTreeMap;
 
-/// What fewer seeds than one in so many come to is marked.
+/// A state reached by fewer than one in this many seeds is marked as rare.
 const RARE_ONE_IN: u64 = 100;
 
-/// How many seeds came to something, and how often all of them together.
+/// For each coverage label: the number of seeds that hit it, and the total hits.
 #[derive(Default)]
 pub(crate) struct Coverage {
     total_seeds: u64,
@@ -23,7 +23,7 @@ impl Coverage {
         }
     }
 
-    /// Lines: of faults, of rare states, of everything else.
+    /// The table rows: faults, then rare states, then all other labels.
     pub(crate) fn lines(&self) -> Vec<String> {
         let faults = Fault::all().map(Fault::label);
         let named: Vec<&str> = faults.chain(RARE_STATES).collect();

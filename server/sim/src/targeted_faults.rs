@@ -1,5 +1,5 @@
-//! Faults that wait for a rare state and strike right then, so that seeds come to what they would hardly come to by
-//! themselves. They have draws of their own: a seed without them is what it would be if there were none.
+//! Targeted faults (disabled by `--no-ambush`): injected when a rare state occurs, to reach cases that random
+//! faults would hardly hit. They use a separate PRNG, so they do not affect seeds that have none enabled.
 
 use crate::faults::Fault;
 use crate::nemesis::PARTITION_US;
@@ -7,36 +7,36 @@ use crate::prng::{PROBABILITY_SCALE, Prng};
 use crate::world::{SimEvent, World};
 use berth_replica::Change;
 
-/// A clock is set back by at most so many milliseconds.
+/// Maximum backward clock jump.
 const MAX_CLOCK_REWIND_MS: u64 = 3_000;
-/// A member that is to stop midway does so within so many effects.
+/// Maximum effects that a member executes before a scheduled crash.
 const MAX_EFFECTS_BEFORE_CRASH: u64 = 8;
-/// One batch in so many is torn.
+/// One in this many WAL batches is torn.
 const TORN_BATCH_ONE_IN: u64 = 60;
-/// So many writes go through a member that hears nothing, each within this time.
+/// The number of writes sent through a member that cannot receive from the leader, and the maximum delay of each.
 const ONE_WAY_WRITES: u64 = 6;
 const ONE_WAY_WRITE_DELAY_US: u64 = 400_000;
-/// The longest time between two turns of those that wait for no state.
+/// Maximum interval between the periodic faults, which need no trigger state.
 const MAX_INTERVAL_US: u64 = 6_000_000;
 
-/// What an ambush waits for.
+/// A targeted fault: a trigger state and the fault to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TargetedFault {
-    /// A received snapshot is to be written: the member stops in the midst of it.
+    /// Crash a member while it writes a received snapshot.
     Install,
-    /// The same: a client opens a watch right then.
+    /// Open a watch while a member writes a received snapshot.
     WatchAtInstall,
-    /// A member begins to save a snapshot: it stops soon.
+    /// Crash a member soon after it starts saving a snapshot.
     Saving,
-    /// Two sets of voters count: a member stops, or the network breaks.
+    /// Crash a member or partition the network during joint consensus.
     Joint,
-    /// A learner is to get a vote: the network breaks.
+    /// Inject a network fault while a learner is being promoted.
     Promotion,
-    /// A member is to leave: it is cut off.
+    /// Isolate a member while it is being removed.
     Removal,
-    /// Several entries are to be written at once: the member stops in the midst of it.
+    /// Crash a member while it writes a batch of several entries.
     Batch,
-    /// A member that cannot hear the leader, which hears it: its clients write.
+    /// Send writes through a member that can send to the leader but not receive from it.
     OneWayWrites,
     /// The leader's disk is full for a while.
     LeaderDisk,
@@ -57,7 +57,7 @@ const ALL: [TargetedFault; 10] = [
     TargetedFault::Clock,
 ];
 
-/// Those of one seed.
+/// The targeted faults enabled for one seed.
 #[derive(Debug)]
 pub(crate) struct TargetedFaults {
     prng: Prng,
@@ -74,7 +74,7 @@ impl TargetedFaults {
         }
     }
 
-    /// Whether one strikes now that its state has come.
+    /// Randomly decides whether to inject this fault now that its trigger state has occurred.
     fn should_inject(&mut self, fault: TargetedFault) -> bool {
         self.enabled.contains(&fault) && self.prng.chance(PROBABILITY_SCALE / 3)
     }
@@ -92,7 +92,7 @@ impl World {
         !self.faults_stopped && self.targeted_faults.should_inject(fault)
     }
 
-    /// The turn of those that wait for no state.
+    /// Injects the periodic faults, which need no trigger state.
     pub(crate) fn inject_periodic_faults(&mut self) {
         if self.faults_stopped {
             return;
@@ -122,7 +122,7 @@ impl World {
         }
     }
 
-    /// The network breaks.
+    /// Trigger: a network fault has started.
     pub(crate) fn inject_on_network_fault(&mut self) {
         let Some(leader) = (0..self.members.len()).find(|at| self.is_leader(*at)) else {
             return;
@@ -146,7 +146,7 @@ impl World {
         }
     }
 
-    /// Entries are handed out to be written.
+    /// Trigger: entries are about to be written.
     pub(crate) fn inject_on_batch(&mut self, at: usize, entries: usize) {
         let due = entries > 1 && self.targeted_faults.enabled.contains(&TargetedFault::Batch);
         if due && !self.faults_stopped && self.targeted_faults.prng.below(TORN_BATCH_ONE_IN) == 0 {
@@ -154,7 +154,7 @@ impl World {
         }
     }
 
-    /// A received snapshot is handed out to be written.
+    /// Trigger: a received snapshot is about to be written.
     pub(crate) fn inject_on_snapshot_install(&mut self, at: usize) {
         if self.should_inject(TargetedFault::Install) {
             self.members[at].crash_on_write = true;
@@ -164,7 +164,7 @@ impl World {
         }
     }
 
-    /// A snapshot is handed out to be saved.
+    /// Trigger: a local snapshot is about to be saved.
     pub(crate) fn inject_on_snapshot_save(&mut self, at: usize) {
         if self.should_inject(TargetedFault::Saving) {
             self.members[at].crash_countdown =
@@ -172,7 +172,7 @@ impl World {
         }
     }
 
-    /// A member has another membership now.
+    /// Trigger: a member has applied a membership change.
     pub(crate) fn inject_on_membership_change(&mut self, at: usize) {
         let replica = self.members[at].replica.as_ref();
         if !replica.is_some_and(|replica| replica.membership().is_joint())
@@ -188,7 +188,7 @@ impl World {
         }
     }
 
-    /// A change is asked for.
+    /// Trigger: a membership change is requested.
     pub(crate) fn inject_on_change_request(&mut self, change: &Change) {
         match change {
             Change::Promote { .. } | Change::Replace { .. } => {

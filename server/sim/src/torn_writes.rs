@@ -1,17 +1,17 @@
-//! Where a crash tore a write, so that a run tells which places in the log and beside it have been cut.
+//! Classifies where a crash tore a write, in the WAL or another file, for coverage reporting.
 
 use berth_replica::wal::{self, ALIGN, HEADER_BYTES, TEMP_SEGMENT_NAME};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// Where in a record's header its length and its flags stand, as `wal` lays it out.
+/// Offsets of the length and flags fields in a WAL record header.
 const LENGTH_OFFSET: usize = 8;
 const FLAGS_OFFSET: usize = 20;
 
-/// How often which place was torn.
+/// Torn write counts by coverage label.
 pub(crate) type TornWrites = BTreeMap<&'static str, u64>;
 
-/// The place of a write to this file of which only the first `kept` bytes are left; none if it is not torn.
+/// The coverage label for a write of which only the first `kept` bytes survived; `None` if it is not torn.
 pub(crate) fn prefix_label(path: Option<&Path>, bytes: &[u8], kept: usize) -> Option<&'static str> {
     if kept == 0 || kept >= bytes.len() {
         return None;
@@ -24,7 +24,7 @@ pub(crate) fn prefix_label(path: Option<&Path>, bytes: &[u8], kept: usize) -> Op
     }
 }
 
-/// The same where only some sectors of the write are left.
+/// The coverage label for a write of which only some sectors survived.
 pub(crate) fn sectors_label(path: Option<&Path>) -> &'static str {
     match path {
         Some(path) if path.ends_with(TEMP_SEGMENT_NAME) => "torn: sectors of a draft",
@@ -41,7 +41,7 @@ fn read_u32(bytes: &[u8], at: usize) -> usize {
     })
 }
 
-/// The end of the last whole record of a batch that is cut there; the cut itself if there is none.
+/// The end of the last complete record within the first `kept` bytes of a batch, or `kept` if there is none.
 pub(crate) fn end_of_record(bytes: &[u8], kept: usize) -> usize {
     let (mut at, mut found) = (0, None);
     while at + HEADER_BYTES <= kept {
@@ -53,7 +53,7 @@ pub(crate) fn end_of_record(bytes: &[u8], kept: usize) -> usize {
     found.unwrap_or(kept)
 }
 
-/// A batch is records, one after the other.
+/// The coverage label for a WAL batch torn after `kept` bytes.
 fn batch_label(bytes: &[u8], kept: usize) -> &'static str {
     let mut at = 0;
     while at < bytes.len() {

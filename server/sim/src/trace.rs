@@ -1,6 +1,6 @@
-//! What a run did, as a rolling hash and, if wanted, as lines to read.
+//! The trace of a run: a rolling hash and, optionally, human-readable lines.
 
-/// Lines kept at most: the newest ones, for a run is only read backwards from its failure.
+/// Maximum trace lines. The newest are kept, since a trace is read backwards from the failure.
 const MAX_LINES: usize = 200_000;
 
 #[derive(Debug)]
@@ -19,7 +19,7 @@ impl Trace {
         }
     }
 
-    /// One thing that happened at a virtual time, with the numbers that describe it.
+    /// Records an event with its virtual time and numeric arguments.
     pub(crate) fn record(&mut self, now_us: u64, event: &str, numbers: &[u64]) {
         self.events += 1;
         self.mix(now_us);
@@ -32,7 +32,7 @@ impl Trace {
         lines.push_back(format!("{:>12} {event} {numbers:?}", now_us));
     }
 
-    /// Adds words to the newest line, if there are lines.
+    /// Appends text to the last line, if lines are being recorded.
     pub(crate) fn annotate(&mut self, text: impl FnOnce() -> String) {
         if let Some(line) = self.lines.as_mut().and_then(|lines| lines.back_mut()) {
             line.push(' ');

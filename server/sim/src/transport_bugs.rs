@@ -1,11 +1,11 @@
-//! Planted bugs on the way between two members.
+//! Planted bugs in the peer transport.
 
 use crate::plant::PlantedBug;
 use crate::world::World;
 use berth_replica::{Message, MessageType};
 
 impl World {
-    /// A message as it leaves its member, where that is not what the member meant.
+    /// Returns a corrupted version of an outgoing message if a planted bug applies.
     pub(crate) fn corrupt_outgoing(&self, message: &Message) -> Option<Message> {
         let refused = message.get_msg_type() == MessageType::MsgRequestVoteResponse && message.reject;
         (refused && self.planted(PlantedBug::VoteGivenTwice)).then(|| Message {
@@ -14,7 +14,7 @@ impl World {
         })
     }
 
-    /// A message as its receiver takes it; none if it does not arrive.
+    /// Applies planted bugs to an incoming message; `None` drops it.
     pub(crate) fn corrupt_incoming(&self, mut message: Message) -> Option<Message> {
         if self.plant.is_none() {
             return Some(message);
@@ -27,7 +27,7 @@ impl World {
         (!vote || !self.planted(PlantedBug::VotesLost)).then_some(message)
     }
 
-    /// Entries do not reach this member any more.
+    /// Whether a planted bug keeps entries from reaching this member.
     pub(crate) fn is_hidden(&self, id: u64) -> bool {
         self.faults_stopped
             && self.planted(PlantedBug::MemberHidden)

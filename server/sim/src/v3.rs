@@ -1,5 +1,5 @@
-//! Clients of the v3 API: swaps, reads, leases and compactions at any member, and one watch of everything on each. What they are
-//! told goes into a record, which [`berth_checker::v3`] checks at the end.
+//! Simulated v3 clients: compare-and-swaps, reads, leases and compactions on random members, and one watch of
+//! all keys per member. Responses are recorded in a history that [`berth_checker::v3`] checks at the end.
 
 use crate::checker::v3::{
     Call, CallOutcome, Cell, Event, LEASED, Record, RecordedCall, RecordedWatchResponse, Rule, TWIN,
@@ -19,28 +19,29 @@ use berth_store::{Caller, Kind, V3Applied, V3Command, V3Write};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Their requests have ids from here on, apart from all others.
+/// First request ID for v3 clients, disjoint from all other IDs.
 const FIRST_ID: u64 = 1 << 50;
-/// Keys that they contend for.
+/// The number of keys that the clients contend for.
 const KEYS: u64 = 3;
-/// The longest time between two requests.
+/// Maximum interval between requests.
 const MAX_REQUEST_INTERVAL_US: u64 = 60_000;
-/// The time to live of their leases, and how many of the newest are renewed: so many that some renewals come just in time.
+/// The lease TTL, and how many of the newest leases are renewed; chosen so that some renewals arrive just
+/// before expiry.
 const TTL_US: u64 = 1_000_000;
 const RENEWED_LEASES: u64 = 6;
-/// Clocks are read in whole milliseconds, and at the end of a batch.
+/// Rounding tolerance: clocks are read in whole milliseconds, at the end of a batch.
 const SLACK_US: u64 = 5_000;
 
 #[derive(Clone, Copy, Debug)]
 enum ClientOp {
-    /// The call at this place of the record.
+    /// The key operation at this index of the history.
     Key(usize),
     Grant(u64),
     Renew(u64),
     Compact(i64),
 }
 
-/// The watch on one life of a member.
+/// A member's watch, valid until the member restarts.
 #[derive(Debug)]
 struct Watcher {
     generation: u64,
@@ -53,9 +54,9 @@ struct Watcher {
 pub(crate) struct V3Clients {
     prng: Prng,
     record: Record,
-    /// With the time at which each was sent.
+    /// All operations, with their send times.
     ops: Vec<(ClientOp, u64)>,
-    /// The `mod_revision` that the clients last heard of each key.
+    /// The last `mod_revision` that the clients saw for each key.
     mod_revisions: BTreeMap<u64, i64>,
     leases: u64,
     watchers: BTreeMap<usize, Watcher>,
@@ -121,7 +122,7 @@ impl V3Clients {
 }
 
 impl World {
-    /// The next request, and the time of the one after it.
+    /// Sends the next v3 request and schedules the following one.
     pub(crate) fn v3_clients(&mut self) {
         let revision = self.oracle.reference().v3().revision();
         let Some(clients) = self.v3.as_mut().filter(|_| !self.faults_stopped) else {
@@ -144,7 +145,7 @@ impl World {
         self.schedule(latency, at, SimEvent::V3Request { id });
     }
 
-    /// A request reaches its member.
+    /// Delivers a v3 request to its member.
     pub(crate) fn deliver_v3_request(&mut self, at: usize, id: u64) -> CheckResult {
         let id = RequestId(id);
         let Some(clients) = &mut self.v3 else {
@@ -192,7 +193,7 @@ impl World {
         self.step(at, Input::Propose { id, command })
     }
 
-    /// Takes an effect if it answers one of these clients.
+    /// Consumes an effect if it is a reply to a v3 client.
     pub(crate) fn handle_v3_reply(&mut self, at: usize, effect: &Effect) -> Option<()> {
         let (id, reply) = if let Effect::Reply(reply) = effect {
             (reply.id, Some(&reply.outcome))
@@ -234,7 +235,8 @@ impl World {
         Some(())
     }
 
-    /// Hands a member's watch the state after a batch, as the node does. Its client reads now and then, and all at rest.
+    /// Advances a member's watch to the state after a batch, as the node does. The client reads only
+    /// occasionally until the faults stop, then reads everything.
     pub(crate) fn watch_v3(&mut self, at: usize, effects: &[Effect]) {
         let member = &self.members[at];
         let (Some(clients), Some(replica)) = (&mut self.v3, &member.replica) else {
@@ -302,7 +304,7 @@ impl World {
         }
     }
 
-    /// Checks the record, with the committed entries as one more watcher who misses nothing.
+    /// Checks the history, treating the committed entries as an additional watcher that misses nothing.
     pub(crate) fn check_v3(&mut self) -> CheckResult {
         let Some(clients) = &mut self.v3 else {
             return Ok(());
@@ -402,7 +404,7 @@ fn swap(key: u64, expected: i64, value: Option<u64>) -> TxnRequest {
     }
 }
 
-/// What the answer to a swap tells.
+/// Converts the result of a compare-and-swap for the history.
 fn swap_result(applied: Option<V3Applied>) -> CallOutcome {
     let Some(V3Applied {
         revision,

@@ -1,4 +1,4 @@
-//! The watches that clients hold open, and whether each hears exactly what it should.
+//! Tracks the clients' open watches and checks that each receives exactly the expected events.
 
 use crate::invariants::{CheckResult, Invariant, Oracle, require};
 use berth_store::{Event, Key, WatchId};
@@ -12,11 +12,11 @@ pub(crate) struct Watch {
     pub(crate) recursive: bool,
     pub(crate) stream: bool,
     pub(crate) since: Option<u64>,
-    /// Once it is open: the first index that it has not heard of, one way or the other.
+    /// Once the watch is open: the first index not yet delivered or skipped.
     next: Option<u64>,
 }
 
-/// All of them; an id is never used again.
+/// All open watches; IDs are never reused.
 #[derive(Debug, Default)]
 pub(crate) struct WatchTracker {
     last: u64,
@@ -40,7 +40,7 @@ impl Watch {
         !event.refresh && (*key == self.key || self.recursive && self.key.is_ancestor_of(key))
     }
 
-    /// Nothing of interest has happened from what it last heard up to before `until`.
+    /// Checks that no matching event lies between the last delivered one and `until` (exclusive).
     fn check_no_missed_events(&self, id: WatchId, until: u64, oracle: &Oracle) -> CheckResult {
         let missed = (self.next.unwrap_or(until)..until)
             .filter_map(|index| oracle.event(index))
@@ -79,7 +79,7 @@ impl WatchTracker {
         self.open.remove(&id);
     }
 
-    /// The member is gone, and all its connections with it.
+    /// Drops the watches of a crashed member.
     pub(crate) fn crash(&mut self, member: u64) {
         self.open.retain(|_, watch| watch.member != member);
     }
@@ -103,17 +103,17 @@ impl WatchTracker {
     ) -> CheckResult {
         let Some(watch) = self.open.get_mut(&id) else {
             return require(false, Invariant::Watch, || {
-                format!("{id:?} is closed and hears of {}", event.index)
+                format!("{id:?} is closed but received event {}", event.index)
             });
         };
         let next = watch.next.unwrap_or(u64::MAX);
         require(event.index >= next, Invariant::Watch, || {
-            format!("{id:?} hears of {} instead of {next} or later", event.index)
+            format!("{id:?} received event {} instead of {next} or later", event.index)
         })?;
         watch.check_no_missed_events(id, event.index, oracle)?;
         let same = oracle.event(event.index).is_some_and(|known| **known == *event);
         require(same && watch.matches(event), Invariant::Watch, || {
-            format!("{id:?} {watch:?} hears {event:?}")
+            format!("{id:?} {watch:?} received {event:?}")
         })?;
         require(last != watch.stream, Invariant::Watch, || {
             format!("{id:?} {watch:?}: last is {last}")
@@ -125,7 +125,8 @@ impl WatchTracker {
         Ok(())
     }
 
-    /// The history does not reach back to `asked`; everything before must have been heard.
+    /// Checks a watch that was closed because `requested` is no longer in the history; all earlier events
+    /// must have been delivered.
     pub(crate) fn cleared(
         &mut self,
         id: WatchId,
@@ -142,7 +143,7 @@ impl WatchTracker {
         })
     }
 
-    /// At rest each open watch of a member has heard of everything up to the member's index.
+    /// Checks that at quiescence each of a member's open watches has received all events up to the member's index.
     pub(crate) fn check(&self, member: u64, index: u64, oracle: &Oracle) -> CheckResult {
         let own = self.open.iter().filter(|(_, watch)| watch.member == member);
         for (id, watch) in own {

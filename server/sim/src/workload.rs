@@ -1,4 +1,4 @@
-//! What the clients ask for, and what they were told.
+//! The client workload: requests and their outcomes.
 
 use crate::checker::{Call, CallResult, Compare, NEVER, Op, RegisterValue};
 use crate::prng::Prng;
@@ -7,10 +7,10 @@ use berth_store::{Action, Command, Condition, Event, Key, Kind, NodeView, Put, T
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The longest time to live that clients ask for, in seconds.
+/// Maximum TTL that clients request, in seconds.
 pub(crate) const MAX_TTL: u64 = 3;
 
-/// A lease, and the keys that are written together with it.
+/// The key group: a lease key, and the keys written in the same transaction.
 pub(crate) const GROUP_LEASE: &str = "/g/lease";
 pub(crate) const GROUP_MEMBERS: [&str; 2] = ["/g/a", "/g/b"];
 
@@ -24,51 +24,51 @@ pub(crate) struct Request {
     pub(crate) outcome: Outcome,
 }
 
-/// What a client wants.
+/// A client operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ClientCall {
-    /// Something a register does; reads are quorum reads.
+    /// A register operation with an optional TTL; reads are quorum reads.
     Call(Call, Option<u64>),
-    /// A child of the key, named by the index.
+    /// Creates an in-order key, named after the index.
     InOrder(u64),
-    /// The directory with all below.
+    /// Deletes the directory recursively.
     RemoveAll,
-    /// A lease with a value and two keys that hang on it, in one step; or the same with a write that is refused.
+    /// Writes a lease key and two attached keys in one transaction; with `fails`, one of the writes is rejected.
     Group { value: u64, ttl: u64, fails: bool },
-    /// The lease of the group anew.
+    /// Renews the group's lease.
     RenewGroup,
-    /// The end of that lease.
+    /// Deletes the group's lease.
     DeleteGroup,
 }
 
-/// How far a request has come.
+/// The state of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// On its way.
+    /// In flight.
     Pending,
-    /// Certainly not applied.
+    /// Definitely not applied.
     Rejected,
-    /// Nobody can tell.
+    /// May or may not have been applied.
     Unknown,
-    /// Answered by the keyspace.
+    /// The time and result of the keyspace's response.
     Completed(u64, CallResult),
 }
 
-/// Draws requests and remembers all of them; the number of a request is its place.
+/// Generates random requests and records all of them; a request's ID is its index.
 #[derive(Debug)]
 pub(crate) struct Workload {
     prng: Prng,
-    /// Of its own, so that nothing else moves where groups are left out.
+    /// A separate PRNG, so that disabling group writes does not affect other requests.
     group_prng: Prng,
     keys: u64,
     lease_keys: u64,
     next_value: u64,
     next_group: u64,
     pub(crate) gap_us: u64,
-    /// Several at once now and then, to fill what is bounded.
+    /// The size of occasional request bursts, which fill the bounded queues.
     burst: u64,
     requests: Vec<Request>,
-    /// The last value and index seen by anybody, to make conditions that can hold.
+    /// The last value and index that any client saw for each key, used to build conditions that can succeed.
     recent: BTreeMap<Key, RegisterValue>,
 }
 
@@ -106,7 +106,7 @@ impl Workload {
         self.requests.get(usize::try_from(id).ok()?)
     }
 
-    /// Planted: the same request once more.
+    /// Planted bug: duplicates a request.
     pub(crate) fn duplicate(&mut self, id: u64) -> u64 {
         if let Some(request) = self.request(id).cloned() {
             self.requests.push(Request {
@@ -117,7 +117,7 @@ impl Workload {
         self.requests.len() as u64 - 1
     }
 
-    /// Draws a request for a member.
+    /// Generates a random request for a member.
     pub(crate) fn random_request(&mut self, member: u64, now_us: u64) -> u64 {
         let which = self.prng.below(16);
         let (key, call) = match which {
@@ -136,14 +136,14 @@ impl Workload {
         self.add(member, key, call, now_us)
     }
 
-    /// A plain write of one of the keys that all share, without a draw.
+    /// Generates a plain write of a shared key without using the PRNG.
     pub(crate) fn plain_write(&mut self, member: u64, now_us: u64) -> u64 {
         let value = self.value();
         let key = key(&format!("/k/{}", value % self.keys));
         self.add(member, key, ClientCall::Call(Call::Set(value), None), now_us)
     }
 
-    /// A plain write, to see whether one works.
+    /// Generates a plain write as a liveness probe.
     pub(crate) fn probe(&mut self, member: u64, now_us: u64) -> u64 {
         let call = ClientCall::Call(Call::Set(self.value()), None);
         self.add(member, key("/k/0"), call, now_us)
@@ -181,13 +181,13 @@ impl Workload {
         &mut self.group_prng
     }
 
-    /// Draws a request for the keys that are written together.
+    /// Generates a random request on the key group.
     pub(crate) fn random_group_request(&mut self, member: u64, now_us: u64) -> u64 {
         let call = match self.group_prng.below(8) {
             0..3 => ClientCall::RenewGroup,
             3 => ClientCall::DeleteGroup,
             which => {
-                // Far from the values of all other requests, which are counted.
+                // Group values are far above the sequential values of other requests.
                 self.next_group += 1;
                 ClientCall::Group {
                     value: self.next_group,
@@ -219,7 +219,7 @@ impl Workload {
         }
     }
 
-    /// A request leaves the state of being open. False if it had left it before.
+    /// Records a request's outcome. Returns false if it was no longer pending.
     pub(crate) fn finish(&mut self, id: u64, outcome: Outcome) -> bool {
         let Some(request) = usize::try_from(id).ok().and_then(|at| self.requests.get_mut(at)) else {
             return false;
@@ -243,7 +243,7 @@ impl Workload {
         true
     }
 
-    /// A member stops: nobody hears any more of what it was asked. True for each request that was open.
+    /// Marks the pending requests of a crashed member as having an unknown outcome.
     pub(crate) fn crash(&mut self, member: u64, pending: &BTreeSet<u64>) {
         for id in pending {
             if self.request(*id).is_some_and(|request| request.member == member) {
@@ -254,7 +254,7 @@ impl Workload {
 }
 
 impl ClientCall {
-    /// The unique value that it writes.
+    /// The unique value that the operation writes.
     pub(crate) fn value(&self) -> Option<u64> {
         match self {
             ClientCall::InOrder(value)
@@ -270,7 +270,7 @@ impl ClientCall {
         }
     }
 
-    /// How long the value that it writes is to live, in seconds.
+    /// The TTL of the written value, in seconds.
     pub(crate) fn ttl(&self) -> Option<u64> {
         match self {
             ClientCall::Call(_, ttl) => *ttl,
@@ -282,7 +282,7 @@ impl ClientCall {
         }
     }
 
-    /// What to propose; none for reads.
+    /// The command to propose; `None` for reads.
     pub(crate) fn command(&self, key: &Key) -> Option<Command> {
         let put = |value: u64, ttl| Put {
             ttl,
@@ -296,7 +296,7 @@ impl ClientCall {
                 recursive: true,
             },
             ClientCall::Group { value, ttl, fails } => group(value, ttl, fails),
-            // Never for less than what is left.
+            // Use the maximum TTL, so that a renewal never shortens the lease.
             ClientCall::RenewGroup => Kind::Update(Put {
                 refresh: true,
                 ..Put::file(key.clone(), Value::default()).with_ttl(MAX_TTL)
@@ -327,7 +327,8 @@ impl ClientCall {
     }
 }
 
-/// The writes of a group. Its members have the value of the lease, with a letter before it since it is not theirs.
+/// The transaction that writes the key group. The attached keys get the lease's value with a letter prefix,
+/// to keep that value unique.
 fn group(value: u64, ttl: u64, fails: bool) -> Kind {
     let lease = Put::file(key(GROUP_LEASE), text(value)).with_ttl(ttl);
     let member = |path| Put {
@@ -336,7 +337,7 @@ fn group(value: u64, ttl: u64, fails: bool) -> Kind {
     };
     let [first, last] = GROUP_MEMBERS.map(member);
     let last = if fails {
-        // No member of a group can be the first write of all.
+        // This compare always fails: an attached key can never have index 1.
         Kind::CompareAndSwap(last, condition(Compare::Index(1)))
     } else {
         Kind::Set(last)
@@ -360,7 +361,7 @@ fn condition(compare: Compare) -> Condition {
     }
 }
 
-/// What the failure of a request tells its client.
+/// Maps a request error to the outcome that the client sees.
 pub(crate) fn failure(error: &ReplyError, now_us: u64) -> Outcome {
     match error {
         ReplyError::Store(error) => match error.code {
@@ -378,7 +379,7 @@ pub(crate) fn failure(error: &ReplyError, now_us: u64) -> Outcome {
     }
 }
 
-/// What an event tells the client that caused it.
+/// Maps a write's event to the outcome that the client sees.
 pub(crate) fn success(event: &Event, now_us: u64) -> Outcome {
     let prev = event
         .prev
@@ -388,7 +389,7 @@ pub(crate) fn success(event: &Event, now_us: u64) -> Outcome {
     Outcome::Completed(now_us, CallResult::Done { modified, prev })
 }
 
-/// What a read shows.
+/// Maps a node to a read result.
 pub(crate) fn read_result(node: Option<&NodeView>) -> CallResult {
     node.and_then(|node| cell(node.value.as_ref(), node.modified))
         .map_or(CallResult::Missing, CallResult::Found)
@@ -401,7 +402,7 @@ fn cell(value: Option<&Value>, modified: u64) -> Option<RegisterValue> {
     })
 }
 
-/// The histories of all registers, with what nobody could tell decided by the events.
+/// Builds each key's history, resolving unknown outcomes from the committed events.
 pub(crate) fn histories(requests: &[Request], events: &[Arc<Event>]) -> BTreeMap<Key, Vec<Op>> {
     let mut histories: BTreeMap<Key, Vec<Op>> = BTreeMap::new();
     let mut by_value: BTreeMap<u64, &Event> = BTreeMap::new();
@@ -420,7 +421,7 @@ pub(crate) fn histories(requests: &[Request], events: &[Arc<Event>]) -> BTreeMap
             Outcome::Rejected => continue,
             Outcome::Completed(returned_at, result) => (returned_at, result),
             Outcome::Pending | Outcome::Unknown => match request.call.value() {
-                // Its event, if it has one, says what it did; else it did nothing.
+                // If the write has an event, that gives its result; otherwise it had no effect.
                 Some(value) => match by_value.get(&value).map(|event| success(event, NEVER)) {
                     Some(Outcome::Completed(returned_at, result)) => (returned_at, result),
                     Some(_) | None => continue,
@@ -450,7 +451,7 @@ pub(crate) fn histories(requests: &[Request], events: &[Arc<Event>]) -> BTreeMap
     histories
 }
 
-/// Removals that no client was told of: expiries, and deletions whose answer was lost.
+/// Adds the removals that no client saw: expiries, and deletes whose response was lost.
 fn add_removals(
     histories: &mut BTreeMap<Key, Vec<Op>>,
     events: &[Arc<Event>],
@@ -467,7 +468,7 @@ fn add_removals(
         let (invoke, call) = if event.action == Action::Expire {
             (0, Call::Expire)
         } else {
-            // A deletion that nobody asked for cannot be placed before the end of time, and is found so.
+            // A delete that no client requested is invoked at `NEVER`, so that the checker flags it.
             (
                 unknown_deletes.get(&event.node.key).copied().unwrap_or(NEVER),
                 Call::Delete,
@@ -484,7 +485,7 @@ fn add_removals(
     }
 }
 
-/// Bounds that are reached within a short run.
+/// Random limits, low enough to be reached in a short run.
 pub(crate) fn limits(prng: &mut Prng) -> Limits {
     Limits {
         snapshot_count: prng.between(8, 300),
@@ -497,7 +498,7 @@ pub(crate) fn limits(prng: &mut Prng) -> Limits {
 }
 
 pub(crate) fn key(path: &str) -> Key {
-    // Every path here is a short constant with a number, so it is a key.
+    // All paths here are short constants plus a number, so they are valid keys.
     Key::parse(path).unwrap_or_else(|_| Key::root())
 }
 
@@ -505,7 +506,7 @@ fn text(value: u64) -> Value {
     value.to_string().into_bytes().into()
 }
 
-/// The unique number that a value is.
+/// Parses a value as its unique number.
 pub(crate) fn value_of(bytes: &[u8]) -> Option<u64> {
     std::str::from_utf8(bytes).ok()?.parse().ok()
 }

@@ -1,4 +1,4 @@
-//! The simulated world: virtual time, and everything that is going to happen in it.
+//! The simulated world: virtual time and the event queue.
 
 use crate::admin::Admin;
 use crate::disk::Disk;
@@ -21,14 +21,14 @@ use berth_store::Store;
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BinaryHeap};
 
-/// How long the inputs of a batch gather at most.
+/// Maximum time that inputs are batched before a flush.
 const BATCH_US: u64 = 2_000;
-/// How long a request is on its way to a member at most.
+/// Maximum latency of a client request to a member.
 pub(crate) const REQUEST_US: u64 = 3_000;
-/// With a planted bug the log holds no more than some ten entries.
+/// Log size limit under the `LogKeptShort` planted bug: about ten entries.
 const SHORT_LOG_BYTES: u64 = 3_000;
 
-/// Something that is going to happen. What names a life only reaches that life of the member.
+/// A scheduled event. An event with a `generation` is discarded if the member has restarted since.
 #[derive(Debug)]
 pub(crate) enum SimEvent {
     Tick {
@@ -39,7 +39,7 @@ pub(crate) enum SimEvent {
     },
     Message {
         bytes: Vec<u8>,
-        /// Its checksum does not match.
+        /// Whether the message's checksum is wrong.
         damaged: bool,
     },
     Snapshot {
@@ -75,7 +75,7 @@ pub(crate) enum SimEvent {
         generation: u64,
         number: u64,
     },
-    /// Planted: a snapshot that is not written is told to be.
+    /// Planted bug: reports a snapshot as saved before it is written.
     SnapshotReported {
         generation: u64,
         index: u64,
@@ -100,7 +100,7 @@ pub(crate) enum SimEvent {
     Removed {
         by: u64,
     },
-    /// Of no member.
+    /// This and the following events are not tied to a member.
     Admin,
     Clients,
     V3Clients,
@@ -108,7 +108,7 @@ pub(crate) enum SimEvent {
     TargetedFault,
     FalseAlarm,
     NetworkHeals,
-    /// Of a member again: a client opens a watch there.
+    /// A client opens a watch on the event's member.
     OpenWatch,
 }
 
@@ -159,7 +159,7 @@ pub(crate) struct World {
     churn: bool,
     pub(crate) coverage: BTreeMap<&'static str, u64>,
     pub(crate) disk_prng: Prng,
-    /// Of the turn that a fault has; each has its own, so that one more or less does not move the others.
+    /// The PRNG of the current fault round. Each round has its own, so that skipping one does not affect the others.
     pub(crate) fault_prng: Prng,
     pub(crate) fault_rounds: u64,
     pub(crate) targeted_faults: TargetedFaults,
@@ -169,7 +169,7 @@ pub(crate) struct World {
     pub(crate) clock_prng: Prng,
     pub(crate) schedule_prng: Prng,
     pub(crate) seed: u64,
-    /// No more faults and no more load.
+    /// Whether faults and load have stopped.
     pub(crate) faults_stopped: bool,
 }
 
@@ -223,7 +223,7 @@ impl World {
         world
     }
 
-    /// The empty disk of a member.
+    /// Creates an empty disk for a member.
     pub(crate) fn new_disk(&self, id: u64) -> Disk {
         let salts = Prng::new(self.seed, &format!("salts {id}"));
         let tear_at_boundaries = !self.reduction.no_targeted_faults;
@@ -270,7 +270,7 @@ impl World {
         }));
     }
 
-    /// When the last message or snapshot on its way arrives, and its sender knows, and the last write that waits is made.
+    /// The time of the last scheduled message, snapshot delivery, snapshot report or re-proposal.
     pub(crate) fn last_arrival(&self) -> u64 {
         let messages = self.queue.iter().filter(|next| {
             matches!(
@@ -294,7 +294,7 @@ impl World {
                 .reduction
                 .until
                 .is_some_and(|until| self.trace.events() >= until);
-            require(!over, Invariant::Stopped, || "as asked for".to_owned())?;
+            require(!over, Invariant::Stopped, || "stopped as requested".to_owned())?;
             let resumes = self
                 .members
                 .get(next.member)
@@ -397,7 +397,7 @@ impl World {
         }
     }
 
-    /// What the world does to its members; none of them is told.
+    /// Handles events that change the environment without giving any member an input.
     fn handle_environment_event(&mut self, at: usize, event: &SimEvent) {
         if matches!(event, SimEvent::SlowDiskEnds) {
             self.members[at].slowness = 1;
@@ -438,7 +438,7 @@ impl World {
         let decoded = decode_message(bytes);
         if damaged {
             self.count("damaged messages");
-            // What is no message at all is noticed without a checksum.
+            // An undecodable message is detected even without a checksum.
             if !self.planted(PlantedBug::FrameUnchecked) || decoded.is_err() {
                 return Ok(());
             }
@@ -463,7 +463,7 @@ impl World {
         self.step(at, Input::Message(message))
     }
 
-    /// The sender of a message may learn that it did not arrive, at most once a tick.
+    /// Randomly reports an undelivered message to its sender, at most once per tick.
     fn report_unreachable(&mut self, sender: u64, peer: u64) {
         let Some(at) = self.members.iter().position(|member| member.id == sender) else {
             return;
@@ -488,7 +488,7 @@ impl World {
         self.step(at, input)
     }
 
-    /// Gives an input to a member, if it is up, and carries out what it asks for.
+    /// Passes an input to a member, if it is up, and executes the resulting effects.
     pub(crate) fn step(&mut self, at: usize, input: Input) -> CheckResult {
         let batching = self.faults.batching;
         let member = &mut self.members[at];
@@ -530,7 +530,7 @@ impl World {
                 self.members[at].log.write(snapshot, &persist.entries, hard_state);
             }
         }
-        // What a member took in one batch with the news that it was removed is not done any more.
+        // Inputs batched together with the member's removal are never processed.
         if !effects.iter().any(|effect| matches!(effect, Effect::Removed)) {
             self.observe(at, membership_unchanged)?;
             self.watch_v3(at, &effects);
@@ -539,7 +539,7 @@ impl World {
             if self.members[at].should_crash() {
                 self.crash(at);
             }
-            // An effect may have ended it too.
+            // An effect may also have stopped the member.
             if !self.members[at].is_up() {
                 return Ok(());
             }
@@ -579,7 +579,7 @@ impl World {
         oracle.observe(&observation, *now, is_synced)
     }
 
-    /// A request reaches its member.
+    /// Delivers a request to its member.
     fn deliver_request(&mut self, at: usize, id: u64) -> CheckResult {
         let Some(request) = self.workload.request(id).cloned() else {
             return Ok(());

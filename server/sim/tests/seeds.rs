@@ -1,10 +1,10 @@
-//! Seeds that must pass, planted bugs that must be found, failures that must shrink, and one trace for one seed.
+//! Simulator tests: seeds pass, planted bugs are detected, failures shrink, and runs are deterministic.
 
 use berth_sim::{Failure, Invariant, Options, Outcome, PlantedBug, Reduction, run, shrink};
 use std::collections::BTreeMap;
 
-/// Seeds of a run of the tests, in all: of one, three, five members, of members that come and go, and with clients of v3. `BERTH_SIM_SEEDS`
-/// asks for so many times more; without it `BERTH_TEST_FULL=1` asks for [`FULL_MULTIPLIER`] times more.
+/// Seed counts for one, three and five members, membership churn and v3 clients. `BERTH_SIM_SEEDS` multiplies
+/// them; if it is unset, `BERTH_TEST_FULL=1` multiplies them by [`FULL_MULTIPLIER`].
 const ONE_MEMBER_SEEDS: u64 = 50;
 const THREE_MEMBER_SEEDS: u64 = 220;
 const FIVE_MEMBER_SEEDS: u64 = 16;
@@ -12,7 +12,7 @@ const CHURN_SEEDS: u64 = 60;
 const V3_SEEDS: u64 = 32;
 const FULL_MULTIPLIER: u64 = 3;
 
-/// A planted bug is found within so many seeds.
+/// Each planted bug must be detected within this many seeds.
 const MAX_SEEDS_PER_BUG: u64 = 2_000;
 
 /// These seeds are tried first. When the simulator changes, the search still finds others, and the test prints them.
@@ -26,15 +26,14 @@ const KNOWN_SEEDS: [(PlantedBug, u64); 7] = [
     (PlantedBug::SnapshotAltered, 12),
 ];
 
-/// Seeds that once broke an invariant, with the number of members. An election in the middle of installing a snapshot; a log
-/// that was cut where an overruled entry came first, which recovery refused; the newest snapshot damaged after the log had
-/// been cut.
+/// Regression seeds, with cluster sizes: an election during a snapshot install; recovery rejecting a
+/// compacted log that started with an overwritten entry; the newest snapshot corrupted after log compaction.
 const REGRESSIONS: [(u64, u64); 6] = [(3_938, 5), (26_766, 5), (463, 3), (968, 3), (897, 1), (178, 5)];
 
-/// The same with members that come and go: an only voter that led before its log was durable, a batch that held the news of
-/// a removal, removed members that were told too early that nobody needs them, a leader that removed itself with more in its
-/// log than anybody, an only voter whose learners heard of its term before its disk did, a long write
-/// cut off in the middle, snapshots of two leaders in one batch, an only voter that led for a moment in a term that its disk never knew.
+/// Regression seeds with membership churn: a sole voter leading before its log was durable; a batch
+/// containing a removal notice; removed members notified too early; a leader removing itself while it had the
+/// longest log; learners seeing a sole voter's term before it was durable; a large write torn midway;
+/// snapshots from two leaders in one batch; a sole voter briefly leading in a term that was never persisted.
 const CHURN_REGRESSIONS: [(u64, u64); 12] = [
     (16, 3),
     (408, 3),
@@ -50,20 +49,20 @@ const CHURN_REGRESSIONS: [(u64, u64); 12] = [
     (42_189, 1),
 ];
 
-/// The same with faults that wait for a rare state: a learner that was asked while its snapshot was still on its way, and a
-/// commit that a snapshot hid from the measure of the disk until that snapshot was damaged; two voters that stood for
-/// election at the same moment three times.
+/// Regression seeds with targeted faults: a request to a learner whose snapshot was still in flight; a commit
+/// index hidden from the disk model by a snapshot until that was corrupted; three split votes in a row
+/// between two voters.
 const TARGETED_FAULT_REGRESSIONS: [(u64, u64); 3] = [(3_017_180, 3), (29_780, 3), (5_004_693, 1)];
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "the driver of the tests asks for more seeds this way"
+    reason = "the test runner sets the seed count through the environment"
 )]
 fn env_u64(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
-/// So many seeds, or times as many.
+/// Scales a seed count by the multiplier from the environment.
 fn seeds(count: u64) -> u64 {
     let full = env_u64("BERTH_TEST_FULL").map(|_| FULL_MULTIPLIER);
     count * env_u64("BERTH_SIM_SEEDS").or(full).unwrap_or(1)
@@ -76,7 +75,7 @@ fn options(seed: u64, members: u64, churn: bool) -> Options {
     }
 }
 
-/// Plays seeds and adds up what they exercised.
+/// Runs the seeds and accumulates their coverage.
 fn check(members: u64, churn: bool, range: std::ops::Range<u64>, coverage: &mut BTreeMap<&'static str, u64>) {
     check_each(range.map(|seed| options(seed, members, churn)), coverage);
 }
@@ -129,7 +128,7 @@ fn one_member() {
     must_cover(&coverage, &all);
 }
 
-/// In two halves, so that both processors have something to do.
+/// Runs half of the three-member seeds, so that the halves can run on two CPUs.
 fn three_members(half: std::ops::Range<u64>) {
     let mut coverage = BTreeMap::new();
     check(3, false, half, &mut coverage);
@@ -206,7 +205,7 @@ fn membership_churn() {
 
 #[test]
 fn regressions() {
-    // As they were played then: without what was drawn in addition since.
+    // Disable the simulator features that these seeds were recorded without.
     let as_recorded = |(seed, members, churn): (u64, u64, bool)| Options {
         reduction: Reduction {
             no_groups: true,
@@ -296,7 +295,7 @@ fn stopping_early_gives_a_prefix_of_the_full_trace() {
     assert!(whole.trace.starts_with(&half.trace));
 }
 
-/// A seed that finds a planted bug.
+/// Finds a seed that detects the planted bug.
 fn find_detecting_seed(plant: PlantedBug) -> Option<(Options, Outcome)> {
     let known = KNOWN_SEEDS.iter().filter(|(bug, _)| *bug == plant);
     known
@@ -325,12 +324,13 @@ fn every_planted_bug_is_detected_and_every_invariant_detects_one() {
         println!("{plant:?}: seed {}: {invariant:?}", options.seed);
         unbroken.retain(|unbroken| Some(*unbroken) != invariant);
     }
-    assert_eq!(unbroken, [], "no planted bug breaks them");
+    assert_eq!(unbroken, [], "no planted bug violates these invariants");
 }
 
 #[test]
 fn failure_shrinks_to_a_command_that_reproduces_it() {
-    let (options, outcome) = find_detecting_seed(PlantedBug::HardStateNotWritten).expect("it is found");
+    let (options, outcome) =
+        find_detecting_seed(PlantedBug::HardStateNotWritten).expect("the bug is detected");
     let (small, failure): (Options, Failure) = shrink(&options, &outcome).expect("it failed");
     let whole = outcome.failure.expect("it failed");
     assert_eq!(failure.invariant, whole.invariant);

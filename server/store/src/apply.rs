@@ -1,4 +1,4 @@
-//! The state, and the one way to change it.
+//! The store's state machine: its state and how commands are applied.
 
 use crate::auth::{Auth, AuthOutcome};
 use crate::command::{Command, FIRST_LEVEL, Kind, LIMITS_LEVEL, Put, TRANSACTION_LEVEL, V3_LEVEL};
@@ -16,13 +16,14 @@ use crate::v3::{V3Applied, V3State};
 use std::fmt;
 use std::sync::Arc;
 
-/// The most nodes that one `Tick` expires, so that it cannot stop the log for long; [`Applied::more_due`] tells of the rest.
+/// Maximum nodes expired by one `Tick`, so that it cannot stall the apply loop; [`Applied::more_due`] signals
+/// that more remain.
 pub const EXPIRIES_PER_TICK: usize = 1000;
 
-/// Longer times to live are cut to this: about 292 years, where etcd's nanoseconds overflow.
+/// Longer TTLs are capped at this value: about 292 years, where etcd's nanosecond count overflows.
 pub const MAX_TTL_SECONDS: u64 = 9_223_372_036;
 
-/// The keyspace at one point of the log. A clone is cheap: nodes are shared.
+/// The keyspace as of one log index. Cloning is cheap because nodes are shared.
 #[derive(Clone, Default)]
 pub struct Store {
     pub(crate) tree: Tree,
@@ -36,19 +37,19 @@ pub struct Store {
     pub(crate) v3: V3State,
 }
 
-/// What a command did.
+/// The result of applying a command.
 #[derive(Clone, Debug, Default)]
 pub struct Applied {
     /// The events, in the order of their indexes: one for a write, any number for a `Tick` and a transaction, none for a
     /// `Bump`.
     pub events: Vec<Arc<Event>>,
-    /// More nodes are due than one `Tick` expires: propose another.
+    /// More nodes are due than one `Tick` can expire; propose another `Tick`.
     pub more_due: bool,
-    /// What a change of users and roles came to.
+    /// The result of a change to users or roles.
     pub auth: Option<AuthOutcome>,
-    /// What a write of the v3 API came to, a refusal included.
+    /// The result of a v3 write, which may be an error.
     pub v3: Option<V3Applied>,
-    /// For each event that removed a directory which was not empty: its index, and the nodes just before it.
+    /// For each event that removed a non-empty directory: its index and the tree just before it.
     pub(crate) removals: Vec<(u64, Tree)>,
 }
 
@@ -78,18 +79,18 @@ impl Store {
         self.index
     }
 
-    /// Cluster time in milliseconds, as far as commands have moved it.
+    /// Cluster time in milliseconds, as advanced by the applied commands.
     pub fn cluster_ms(&self) -> u64 {
         self.cluster_ms
     }
 
-    /// When the next node is due, in milliseconds of cluster time; 0 if its lease is gone already.
+    /// The next expiry deadline in cluster time milliseconds; 0 if a node's lease has already ended.
     pub fn next_deadline(&self) -> Option<u64> {
         self.leases.due().map(|_| 0).or_else(|| self.deadlines.earliest())
     }
 
-    /// The highest [`Kind::level`] among the commands that the state itself shows to have been carried out. Those that left no
-    /// trace may have been of a higher one.
+    /// The highest [`Kind::level`] that can be inferred from the state. Commands that left no trace may have
+    /// had a higher level.
     pub fn level(&self) -> u16 {
         if self.v3.token_key.is_some() {
             LIMITS_LEVEL
@@ -102,7 +103,7 @@ impl Store {
         }
     }
 
-    /// The bytes of the keys and values that only v2's history may still hold.
+    /// Bytes of keys and values that may be retained only by the v2 event history.
     pub fn history_bytes(&self) -> usize {
         self.history.bytes()
     }
@@ -117,7 +118,7 @@ impl Store {
         &self.auth
     }
 
-    /// What readers may keep while the store goes on.
+    /// An immutable view that readers can hold while the store keeps changing.
     pub fn view(&self) -> View {
         View::new(
             self.tree.clone(),
@@ -130,7 +131,8 @@ impl Store {
         )
     }
 
-    /// Equal for equal sequences of commands, and different, all but certainly, for different states or histories.
+    /// A hash of the state and history: equal for equal command sequences, and almost certainly different for
+    /// different states or histories.
     pub fn digest(&self) -> u64 {
         let hash = mix(mix(self.tree.hash(), self.history.hash()), self.index);
         let hash = self.leases.mix_into(hash);
@@ -142,7 +144,7 @@ impl Store {
         learners.fold(mix(hash, self.v3().digest()), mix)
     }
 
-    /// Carries out one command. A refused one changes nothing but cluster time and the counters.
+    /// Applies one command. A rejected command changes only cluster time and the counters.
     pub fn apply(&mut self, command: &Command) -> Result<Applied, StoreError> {
         self.cluster_ms = self.cluster_ms.max(command.cluster_ms);
         let result = match &command.kind {
@@ -163,7 +165,7 @@ impl Store {
         result
     }
 
-    /// Carries out a write of one key. A refused one changes nothing.
+    /// Applies a single-key write. A rejected write changes nothing.
     pub(crate) fn write(&mut self, kind: &Kind) -> Result<Applied, StoreError> {
         if let Some(put) = kind.put() {
             self.check_lease(put)?;
@@ -201,7 +203,7 @@ impl Store {
         count.add(success);
     }
 
-    /// Makes an event part of the state. It must have the next index.
+    /// Appends an event to the history. It must have the next index.
     pub(crate) fn record(&mut self, event: Event) -> Arc<Event> {
         debug_assert_eq!(event.index, self.index + 1, "indexes are consecutive");
         self.index = event.index;
@@ -228,7 +230,7 @@ impl Store {
         }
     }
 
-    /// A node as an event shows it.
+    /// Converts a node to its representation in an event.
     pub(crate) fn event_node(&self, key: &Key, node: &Node) -> EventNode {
         EventNode {
             deadline: self.leases.deadline_of(node),
@@ -236,7 +238,7 @@ impl Store {
         }
     }
 
-    /// When something ends that is written now, by a time of its own.
+    /// The expiry deadline of a write with its own TTL instead of a lease.
     pub(crate) fn deadline(&self, put: &Put) -> Option<u64> {
         put.ttl.filter(|_| put.lease.is_none()).map(|seconds| {
             self.cluster_ms

@@ -1,5 +1,5 @@
-//! Users, roles and the switch that makes them count: a small state beside the keyspace, changed by replicated commands,
-//! read by whoever checks a request.
+//! Auth state: users, roles and the enabled flag. It is stored alongside the keyspace, changed by replicated
+//! commands and read to authorize requests.
 
 mod authorization;
 mod change;
@@ -21,94 +21,96 @@ pub(crate) use codec::{
 };
 pub use v3::{NO_PASSWORD, UserChange};
 
-/// The longest name of a user or a role; a longer one is refused.
+/// Maximum length of a user or role name.
 pub const MAX_AUTH_NAME_BYTES: usize = 256;
 
-/// The longest pattern: that of the longest key, with a slash and a star behind it; a longer one is refused.
+/// Maximum length of a key pattern: the longest key plus `/*`.
 pub const MAX_PATTERN_BYTES: usize = MAX_KEY_BYTES + 2;
 
-/// All users and roles together, each text counted with `STRING_OVERHEAD_BYTES` more. Each member holds them in memory, and a check
-/// may look at all patterns of a user. A change beyond is refused.
+/// Maximum total size of all users and roles, counting `STRING_OVERHEAD_BYTES` extra per string. Every member
+/// keeps them in memory, and a check may scan all of a user's patterns. Changes beyond the limit are
+/// rejected.
 pub const MAX_AUTH_BYTES: usize = 2 << 20;
 
-/// What a text costs beside its bytes.
+/// Overhead counted for each string.
 const STRING_OVERHEAD_BYTES: usize = 32;
 
-/// The longest hash of a password; those of bcrypt have 60 bytes.
+/// Maximum length of a password hash; bcrypt hashes are 60 bytes.
 pub(crate) const MAX_HASH_BYTES: usize = 128;
 
-/// The role that may do everything, and the user that always has it.
+/// The name of the superuser role, and of the user that always has it.
 pub const ROOT: &str = "root";
 
-/// The role of whoever shows no credentials.
+/// The role of unauthenticated requests.
 pub const GUEST: &str = "guest";
 
-/// What everybody may do whom nothing forbids.
+/// The pattern that matches all keys.
 const ALL_KEYS_PATTERN: &str = "/*";
 
-/// Someone with a password.
+/// A user account.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
-    /// The name.
+    /// The user name.
     pub name: String,
-    /// The hash of the password, as bcrypt writes it. The password itself never comes here.
+    /// The bcrypt hash of the password. The plaintext password never reaches the store.
     pub hash: String,
-    /// The names of the roles; none if never any was given, which answers tell from an empty list.
+    /// The user's role names; `None` if none was ever granted, which responses distinguish from an empty list.
     pub roles: Option<Vec<String>>,
 }
 
-/// What holders of a role may do.
+/// A named set of permissions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Role {
-    /// The name.
+    /// The role name.
     pub name: String,
-    /// What it permits.
+    /// The role's permissions on v2 keys.
     pub permissions: Permissions,
 }
 
-/// Patterns of keys: a key, or a beginning of keys with a `*` behind it. An absent list is empty, which answers tell apart.
+/// v2 key patterns: an exact key, or a prefix followed by `*`. A missing list acts like an empty one, but
+/// responses distinguish them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Permissions {
-    /// What may be read and watched.
+    /// Patterns of keys that may be read and watched.
     pub read: Option<Vec<String>>,
-    /// What may be written and removed.
+    /// Patterns of keys that may be written and deleted.
     pub write: Option<Vec<String>>,
 }
 
-/// What a request does to a key.
+/// The kind of access that a request needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     /// Get, watch.
     Read,
-    /// Everything else.
+    /// Any operation other than get and watch.
     Write,
 }
 
-/// Users and roles at one point of the log. A clone is cheap.
+/// Users and roles as of one log index. Cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Auth {
     enabled: bool,
-    /// Something was changed once.
+    /// Whether the auth state has ever been changed.
     initialized: bool,
     users: OrdMap<String, Arc<User>>,
     roles: OrdMap<String, Arc<Role>>,
-    /// What roles permit on keys of v3.
+    /// Each role's permissions on v3 keys.
     permissions: OrdMap<String, Arc<[Permission]>>,
-    /// How often the v3 API has changed something.
+    /// The auth revision: the number of changes made through the v3 API.
     revision: u64,
-    /// What all users and roles cost.
+    /// The total accounted size of all users and roles.
     bytes: usize,
     /// The sum of the hashes of all users and roles.
     hash: u64,
 }
 
 impl User {
-    /// Whether it has a role. The user `root` always has the role `root`.
+    /// Whether the user has the role. The user `root` always has the role `root`.
     pub fn has_role(&self, role: &str) -> bool {
         role == ROOT && self.name == ROOT || self.roles.iter().flatten().any(|held| held == role)
     }
 
-    /// The same with the role that the user `root` always has.
+    /// A copy of the user, with the implicit `root` role added for the user `root`.
     fn with_implicit_roles(&self) -> User {
         let mut user = self.clone();
         if user.name == ROOT && !user.roles.iter().flatten().any(|held| held == ROOT) {
@@ -169,13 +171,13 @@ impl Permissions {
         }
     }
 
-    /// Whether there is no pattern in it.
+    /// Whether there are no patterns.
     pub fn is_empty(&self) -> bool {
         self.read.iter().chain(&self.write).all(Vec::is_empty)
     }
 }
 
-/// Whether a pattern covers a path; with everything below it only if it ends with a star.
+/// Whether a pattern matches a path. Recursive access requires a pattern that ends with `*`.
 fn covers(pattern: &[u8], path: &[u8], recursive: bool) -> bool {
     match pattern.split_last() {
         Some((b'*', prefix)) => path.starts_with(prefix),
@@ -198,32 +200,32 @@ fn mix_list(hash: u64, list: Option<&[String]>) -> u64 {
 }
 
 impl Auth {
-    /// Whether credentials count.
+    /// Whether authentication is enabled.
     pub fn is_enabled(&self) -> bool {
         self.enabled
     }
 
-    /// Whether it is as it is in a new store.
+    /// Whether the auth state has never been changed.
     pub(crate) fn is_untouched(&self) -> bool {
         !self.initialized
     }
 
-    /// A user as it is stored, for a check of its password.
+    /// The stored user, for password verification.
     pub fn user(&self, name: &str) -> Option<&Arc<User>> {
         self.users.get(name)
     }
 
-    /// A user as answers show it: the user `root` with the role `root`.
+    /// A user as returned by the API: the user `root` includes the role `root`.
     pub fn effective_user(&self, name: &str) -> Option<User> {
         self.users.get(name).map(|user| user.with_implicit_roles())
     }
 
-    /// The users as answers show them, by name.
+    /// All users as returned by the API, sorted by name.
     pub fn effective_users(&self) -> impl Iterator<Item = User> + '_ {
         self.users.values().map(|user| user.with_implicit_roles())
     }
 
-    /// A role; that of `root` is always there.
+    /// Looks up a role; `root` always exists.
     pub fn role(&self, name: &str) -> Option<Cow<'_, Role>> {
         if name == ROOT {
             return Some(Cow::Owned(Role::root()));
@@ -231,7 +233,7 @@ impl Auth {
         self.roles.get(name).map(|role| Cow::Borrowed(&**role))
     }
 
-    /// The roles by name, that of `root` among them.
+    /// All roles including `root`, sorted by name.
     pub fn effective_roles(&self) -> Vec<Cow<'_, Role>> {
         let stored = self.roles.values().map(|role| Cow::Borrowed(&**role));
         let mut roles: Vec<Cow<'_, Role>> = stored.chain([Cow::Owned(Role::root())]).collect();
@@ -239,8 +241,8 @@ impl Auth {
         roles
     }
 
-    /// Whether a user may do something to the path of a key as it was asked for, with a slash at its end or without. With
-    /// `recursive` everything below the path is meant too.
+    /// Whether the user may access a key path exactly as requested, with or without a trailing slash.
+    /// `recursive` includes everything below the path.
     pub fn permits(&self, user: &User, path: &[u8], access: Access, recursive: bool) -> bool {
         let held = user.roles.iter().flatten();
         user.has_role(ROOT)
@@ -249,18 +251,19 @@ impl Auth {
                 .any(|role| role.permits(path, access, recursive))
     }
 
-    /// The same for whoever shows no credentials. As in etcd, a pattern without a star suffices for what is below.
+    /// Whether an unauthenticated request may access the path. As in etcd, a pattern without `*` also allows
+    /// recursive access.
     pub fn permits_guest(&self, path: &[u8], access: Access) -> bool {
         let guest = self.roles.get(GUEST);
         guest.is_some_and(|role| role.permits(path, access, false))
     }
 
-    /// Different, all but certainly, for different states.
+    /// A hash of the auth state; almost certainly different for different states.
     pub fn fingerprint(&self) -> u64 {
         self.mix_into(0)
     }
 
-    /// Different, all but certainly, for different states; only the state of a new store gives `hash` itself.
+    /// Mixes the auth state into `hash`. Only a never-changed state returns `hash` as is.
     pub(crate) fn mix_into(&self, hash: u64) -> u64 {
         if self.is_untouched() {
             return hash;
@@ -271,7 +274,8 @@ impl Auth {
         )
     }
 
-    /// Makes credentials count. As in etcd, guests may use all keys of v2 unless their role was made before; true if it was not.
+    /// Enables authentication. As in etcd, creates the guest role with access to all v2 keys unless it
+    /// exists; returns true if it was created.
     fn enable_with_guest_role(&mut self) -> bool {
         self.enabled = true;
         let is_new = !self.roles.contains_key(GUEST);
@@ -316,13 +320,13 @@ impl Auth {
         true
     }
 
-    /// Restores the switch of a snapshot.
+    /// Restores the enabled flag from a snapshot.
     pub(crate) fn restore_enabled(&mut self, enabled: bool) {
         self.initialized = true;
         self.enabled = enabled;
     }
 
-    /// Restores a user of a snapshot; `false` if it cannot be a part of one.
+    /// Restores a user from a snapshot; `false` if the record is invalid.
     pub(crate) fn restore_user(&mut self, user: User) -> bool {
         let new = self.initialized && self.users.keys().next_back().is_none_or(|last| *last < user.name);
         let fits = new && change::is_valid_user(&user) && user.bytes() + self.bytes <= MAX_AUTH_BYTES;
@@ -332,7 +336,7 @@ impl Auth {
         fits
     }
 
-    /// Restores a role of a snapshot; `false` if it cannot be a part of one.
+    /// Restores a role from a snapshot; `false` if the record is invalid.
     pub(crate) fn restore_role(&mut self, role: Role) -> bool {
         let new = self.initialized && self.roles.keys().next_back().is_none_or(|last| *last < role.name);
         let fits = new && change::is_valid_role(&role) && role.bytes() + self.bytes <= MAX_AUTH_BYTES;
@@ -342,7 +346,7 @@ impl Auth {
         fits
     }
 
-    /// All roles as they are stored, by name.
+    /// All stored roles, sorted by name.
     pub(crate) fn stored_roles(&self) -> impl Iterator<Item = &Arc<Role>> {
         self.roles.values()
     }

@@ -1,43 +1,43 @@
-//! The byte forms that commands and snapshots share: numbers of variable length and byte strings with their length.
+//! Encoding primitives shared by commands and snapshots: varints and length-prefixed byte strings.
 
 use crate::key::{Key, KeyError};
 
-/// Why bytes could not be read.
+/// A decoding error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
-    /// They end within a field.
-    #[error("the bytes end too early")]
+    /// The input ends in the middle of a field.
+    #[error("unexpected end of input")]
     Truncated,
-    /// They go on after the last field.
+    /// The input continues after the last field.
     #[error("{bytes} bytes too many")]
     Trailing {
-        /// How many.
+        /// The number of trailing bytes.
         bytes: usize,
     },
-    /// More than is accepted.
+    /// The input exceeds the size limit.
     #[error("{bytes} bytes are more than {limit}")]
     TooLarge {
-        /// How many.
+        /// The actual size.
         bytes: usize,
-        /// How many are accepted.
+        /// The maximum size.
         limit: usize,
     },
     /// Written by another, probably newer, version.
     #[error("unknown format version {version}")]
     Version {
-        /// The one found.
+        /// The unsupported version.
         version: u64,
     },
-    /// No known kind of record.
+    /// An unknown record tag.
     #[error("unknown tag {tag}")]
     Tag {
-        /// The one found.
+        /// The unknown tag.
         tag: u8,
     },
-    /// Flag bits that mean nothing.
+    /// Unknown flag bits are set.
     #[error("unknown flags {flags:#x}")]
     Flags {
-        /// The byte found.
+        /// The flags byte.
         flags: u8,
     },
     /// A number of more than 64 bits.
@@ -46,10 +46,10 @@ pub enum CodecError {
     /// Text that is not UTF-8.
     #[error("text is not UTF-8")]
     Text,
-    /// Not a protocol buffer of the kind that belongs there.
+    /// Not a protobuf message of the expected type.
     #[error("a message cannot be read")]
     Message,
-    /// Not a key.
+    /// An invalid key.
     #[error(transparent)]
     Key(#[from] KeyError),
 }
@@ -66,7 +66,7 @@ impl Writer {
         self.0.push(byte);
     }
 
-    /// Seven bits a byte, lowest first; the top bit says that more follow.
+    /// Writes an LEB128 varint: seven bits per byte, lowest first, with the top bit set if more follow.
     pub(crate) fn varint(&mut self, mut number: u64) {
         while number >= 0x80 {
             self.0.push(number.to_le_bytes()[0] | 0x80);
@@ -88,7 +88,7 @@ impl Writer {
         self.0.len()
     }
 
-    /// What was written so far, for other encoders.
+    /// The underlying buffer, for use by other encoders.
     pub(crate) fn buffer(&mut self) -> &mut Vec<u8> {
         &mut self.0
     }
@@ -151,7 +151,7 @@ impl<'a> Reader<'a> {
         Ok(Key::canonical(self.bytes()?)?)
     }
 
-    /// A byte with no bits but the known ones.
+    /// Reads a flags byte, rejecting bits outside `known`.
     pub(crate) fn flags(&mut self, known: u8) -> Result<u8, CodecError> {
         let flags = self.byte()?;
         if flags & !known != 0 {

@@ -9,89 +9,89 @@ use crate::v3::V3Command;
 
 pub(crate) use codec::{read_condition, read_key_write, write_condition, write_kind};
 
-/// The largest encoded command that is decoded. The HTTP side allows bodies far below this.
+/// Maximum size of an encoded command. The HTTP body limit is far lower.
 pub const MAX_COMMAND_BYTES: usize = 16 << 20;
 
-/// The level of the commands that members of all versions know; see [`Kind::level`].
+/// The feature level that all versions support; see [`Kind::level`].
 pub const FIRST_LEVEL: u16 = 1;
 
-/// The level that brought transactions, and keys that hang on a lease.
+/// The feature level that introduced transactions and keys attached to a lease.
 pub(crate) const TRANSACTION_LEVEL: u16 = 2;
 
-/// The level that brought the v3 API.
+/// The feature level that introduced the v3 API.
 pub const V3_LEVEL: u16 = 3;
 
-/// The level that brought transactions with limits, and the key for tokens.
+/// The feature level that introduced transactions with limits and the auth token key.
 pub const LIMITS_LEVEL: u16 = 4;
 
-/// One replicated step.
+/// A replicated command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Command {
-    /// The leader's cluster time in milliseconds when it proposed this. The state's own time never goes back.
+    /// The leader's cluster time in milliseconds at the time of the proposal. The store's time never decreases.
     pub cluster_ms: u64,
-    /// What to do.
+    /// The operation to apply.
     pub kind: Kind,
 }
 
-/// What a command does.
+/// A command's operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Creates or replaces.
+    /// Creates or replaces a key.
     Set(Put),
-    /// Creates; fails if the key is there. `refresh` means nothing here.
+    /// Creates a key; fails if it exists. `refresh` is ignored.
     Create(Put),
-    /// Changes what is there; `dir` means nothing here.
+    /// Updates an existing key; `dir` is ignored.
     Update(Put),
-    /// Changes a file if the condition holds; `dir` means nothing here.
+    /// Updates a file if the condition holds; `dir` is ignored.
     CompareAndSwap(Put, Condition),
-    /// Creates a child of the key, named by the index of this write; `refresh` means nothing here.
+    /// Creates a child of the key, named after the index of this write; `refresh` is ignored.
     CreateInOrder(Put),
-    /// Removes.
+    /// Deletes a key.
     Delete {
-        /// What.
+        /// The key to delete.
         key: Key,
-        /// Whether it may be an empty directory.
+        /// Allows deleting an empty directory.
         dir: bool,
-        /// Whether it may be a directory with all below.
+        /// Allows deleting a directory with its contents.
         recursive: bool,
     },
     /// Removes a file if the condition holds.
     CompareAndDelete {
-        /// What.
+        /// The key to delete.
         key: Key,
-        /// On what condition.
+        /// The condition that must hold.
         condition: Condition,
     },
-    /// Lets cluster time move to `cluster_ms` and removes what is due, at most [`crate::EXPIRIES_PER_TICK`] nodes.
+    /// Advances cluster time to `cluster_ms` and expires up to [`crate::EXPIRIES_PER_TICK`] due nodes.
     Tick,
-    /// Moves the index by one without a visible event: the cluster's own writes of other implementations.
+    /// Increments the index without a visible event, mirroring the internal writes of other implementations.
     Bump,
     /// Changes users and roles.
     Auth(AuthChange),
-    /// Several writes, or none of them.
+    /// Several writes, applied atomically.
     Transaction(Transaction),
     /// A write of the v3 API.
     V3(V3Command),
 }
 
-/// What to write.
+/// The parameters of a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Put {
-    /// Where.
+    /// The key to write.
     pub key: Key,
     /// The value of a file; empty is the same as absent.
     pub value: Value,
     /// A directory instead of a file.
     pub dir: bool,
-    /// Seconds to live, counted from the command's cluster time; `None` is for ever.
+    /// TTL in seconds from the command's cluster time; `None` means no expiry.
     pub ttl: Option<u64>,
-    /// Keeps the value and wakes no watcher.
+    /// Refreshes the TTL only: keeps the value and notifies no watchers.
     pub refresh: bool,
-    /// The key that this one lives as long as, instead of a time of its own. Members of early versions do not know this.
+    /// A lease key whose lifetime this key shares instead of having its own TTL. Not supported by early versions.
     pub lease: Option<Key>,
 }
 
-/// What has to hold for a compare-and-swap or -delete.
+/// The condition of a compare-and-swap or compare-and-delete.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Condition {
     /// The value that the file must have; `None` or empty is no condition.
@@ -125,7 +125,7 @@ impl Put {
         }
     }
 
-    /// The same with seconds to live.
+    /// Sets the TTL in seconds.
     pub fn with_ttl(self, seconds: u64) -> Put {
         Put {
             ttl: Some(seconds),
@@ -135,8 +135,9 @@ impl Put {
 }
 
 impl Kind {
-    /// The version of the protocol between members that brought this command. Members of earlier versions end at such an entry
-    /// of the log, so it is proposed only when all are known to speak that version. Once one is committed, that proves it.
+    /// The feature level: the peer protocol version that introduced this command. Older members exit on such
+    /// a log entry, so it is proposed only when all members are known to support that version. A committed
+    /// command is proof of that support.
     pub fn level(&self) -> u16 {
         let is_leased = self.put().is_some_and(|put| put.lease.is_some());
         if let Kind::V3(command) = self {
@@ -148,7 +149,7 @@ impl Kind {
         }
     }
 
-    /// The one key that a client named; none for `Tick`, `Bump`, `Auth`, `Transaction` and `V3`.
+    /// The key that the command targets; `None` for `Tick`, `Bump`, `Auth`, `Transaction` and `V3`.
     pub fn key(&self) -> Option<&Key> {
         match self {
             Kind::Set(put)
@@ -161,7 +162,7 @@ impl Kind {
         }
     }
 
-    /// What it writes; nothing if it only removes, or writes several keys.
+    /// The command's single put; `None` for deletes and multi-key commands.
     pub fn put(&self) -> Option<&Put> {
         match self {
             Kind::Set(put)
@@ -179,7 +180,7 @@ impl Kind {
         }
     }
 
-    /// About the memory that it may add, with the directories above its keys.
+    /// Approximate memory that the command may add, including the parent directories of its keys.
     pub fn memory_bytes(&self) -> usize {
         if let Kind::V3(command) = self {
             return command.write.memory_bytes();
@@ -212,7 +213,7 @@ impl Kind {
         }
     }
 
-    /// What it writes, in order; nothing if it only removes.
+    /// All of the command's puts, in order; empty if it only deletes.
     pub fn puts(&self) -> impl Iterator<Item = &Put> {
         let writes = if let Kind::Transaction(transaction) = self {
             transaction.writes.as_slice()
@@ -230,7 +231,7 @@ impl From<Kind> for Command {
 }
 
 impl Command {
-    /// Moves cluster time and expires what is due.
+    /// A command that advances cluster time and expires due nodes.
     pub fn tick(cluster_ms: u64) -> Command {
         Command {
             cluster_ms,
@@ -238,7 +239,7 @@ impl Command {
         }
     }
 
-    /// Moves the index by one.
+    /// A command that increments the index.
     pub fn bump() -> Command {
         Kind::Bump.into()
     }

@@ -1,8 +1,8 @@
-//! A fast 64-bit hash with fixed constants: to compare states and find damage, not to resist an enemy.
+//! A fast, deterministic 64-bit hash for comparing states and detecting corruption. Not cryptographic.
 
 const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// The hash so far with one more word.
+/// Mixes a `u64` into the hash.
 pub(crate) fn mix(hash: u64, word: u64) -> u64 {
     let product = (hash ^ word).wrapping_mul(MULTIPLIER);
     (product ^ (product >> 29))
@@ -10,7 +10,7 @@ pub(crate) fn mix(hash: u64, word: u64) -> u64 {
         .rotate_left(23)
 }
 
-/// The hash so far with a byte string, its length included.
+/// Mixes a byte string and its length into the hash.
 pub(crate) fn mix_bytes(hash: u64, bytes: &[u8]) -> u64 {
     let mut hash = mix(hash, bytes.len() as u64);
     let (chunks, rest) = bytes.as_chunks::<8>();
@@ -25,7 +25,7 @@ pub(crate) fn mix_bytes(hash: u64, bytes: &[u8]) -> u64 {
     hash
 }
 
-/// The hash so far with something that may be missing.
+/// Mixes an optional `u64` into the hash.
 pub(crate) fn mix_optional(hash: u64, word: Option<u64>) -> u64 {
     match word {
         Some(word) => mix(mix(hash, 1), word),

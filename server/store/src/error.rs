@@ -2,28 +2,28 @@
 
 use std::fmt;
 
-/// A refused request, in the terms of the API.
+/// A v2 API error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreError {
     /// `errorCode`.
     pub code: u16,
     /// `cause`: the key, or the comparison that failed.
     pub cause: String,
-    /// The store's index when it was refused.
+    /// The store index at the time of the error.
     pub index: u64,
 }
 
-/// The codes of the API.
+/// The v2 API error codes.
 pub mod code {
     /// There is no such key.
     pub const KEY_NOT_FOUND: u16 = 100;
     /// A condition does not hold.
     pub const COMPARE_FAILED: u16 = 101;
-    /// It is a directory.
+    /// The key is a directory.
     pub const NOT_A_FILE: u16 = 102;
-    /// It is a file.
+    /// The key is a file.
     pub const NOT_A_DIRECTORY: u16 = 104;
-    /// It is there already.
+    /// The key already exists.
     pub const KEY_EXISTS: u16 = 105;
     /// The root cannot be changed.
     pub const ROOT_READ_ONLY: u16 = 107;
@@ -31,14 +31,13 @@ pub mod code {
     pub const DIRECTORY_NOT_EMPTY: u16 = 108;
     /// Credentials are missing or wrong.
     pub const UNAUTHORIZED: u16 = 110;
-    /// A change of users and roles that makes no sense. The codes of these changes are not of the API: it tells their
-    /// cause alone.
+    /// An invalid change to users or roles. The `AUTH_` codes are internal: the API returns only their cause.
     pub const AUTH_INVALID: u16 = 1_400;
-    /// A change of users and roles that is never made.
+    /// A forbidden change to users or roles.
     pub const AUTH_FORBIDDEN: u16 = 1_403;
-    /// A change of a user or a role that is not there.
+    /// The user or role does not exist.
     pub const AUTH_NOT_FOUND: u16 = 1_404;
-    /// A change of users and roles that was made already.
+    /// A change to users or roles conflicts with the current state, e.g. it was already applied.
     pub const AUTH_CONFLICT: u16 = 1_409;
     /// `prevValue` is empty.
     pub const PREV_VALUE_REQUIRED: u16 = 201;
@@ -48,25 +47,25 @@ pub mod code {
     pub const INDEX_NOT_A_NUMBER: u16 = 203;
     /// A parameter has no valid value.
     pub const INVALID_FIELD: u16 = 209;
-    /// The form cannot be read.
+    /// The form cannot be parsed.
     pub const INVALID_FORM: u16 = 210;
     /// A refresh with a value.
     pub const REFRESH_WITH_VALUE: u16 = 211;
     /// A refresh without a TTL.
     pub const REFRESH_WITHOUT_TTL: u16 = 212;
-    /// No agreement: unknown whether the request was carried out.
+    /// Consensus failed; the request may or may not have been applied.
     pub const RAFT_INTERNAL: u16 = 300;
     /// There is no leader.
     pub const LEADER_ELECTION: u16 = 301;
-    /// A member does not know the request, and would end at it. Not of the API either.
+    /// A member's version does not support the request and would exit on applying it. Not part of etcd's API.
     pub const UNSUPPORTED_BY_MEMBER: u16 = 302;
     /// A watch was closed because the state was replaced.
     pub const WATCHER_CLEARED: u16 = 400;
-    /// The history does not reach back so far.
+    /// The requested index is no longer in the event history.
     pub const EVENT_INDEX_CLEARED: u16 = 401;
 }
 
-/// The text that goes with a code.
+/// The message for an error code.
 pub fn message(code: u16) -> &'static str {
     match code {
         100 => "Key not found",
@@ -126,7 +125,7 @@ impl StoreError {
         }
     }
 
-    /// The text that goes with the code.
+    /// The message for this error's code.
     pub fn message(&self) -> &'static str {
         message(self.code)
     }

@@ -1,30 +1,30 @@
-//! What a write did, as its writer and the watchers are told.
+//! v2 events: the result of a write, as reported to the client and to watchers.
 
 use crate::digest::{mix, mix_bytes, mix_optional};
 use crate::key::{Key, Value};
 use crate::tree::Node;
 
-/// What was done.
+/// The `action` of a v2 event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Created or replaced.
     Set,
-    /// Created, also in order.
+    /// Created, including in-order keys.
     Create,
     /// Changed.
     Update,
-    /// Changed on a condition.
+    /// Changed by compare-and-swap.
     CompareAndSwap,
     /// Removed.
     Delete,
-    /// Removed on a condition.
+    /// Removed by compare-and-delete.
     CompareAndDelete,
-    /// Removed because its time was over.
+    /// Removed because its TTL expired.
     Expire,
 }
 
 impl Action {
-    /// The name in answers.
+    /// The action's name in API responses.
     pub fn name(self) -> &'static str {
         match self {
             Action::Set => "set",
@@ -37,7 +37,7 @@ impl Action {
         }
     }
 
-    /// Whether the node is gone afterwards.
+    /// Whether the action removes the node.
     pub fn removes(self) -> bool {
         match self {
             Action::Delete | Action::CompareAndDelete | Action::Expire => true,
@@ -46,33 +46,33 @@ impl Action {
     }
 }
 
-/// One change.
+/// A change to one v2 node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// What was done.
+    /// The kind of change.
     pub action: Action,
-    /// The store's index with this change.
+    /// The store index of this change.
     pub index: u64,
-    /// Cluster time when it was applied: what `ttl` fields count from.
+    /// The cluster time at which the change was applied; `ttl` fields are relative to it.
     pub cluster_ms: u64,
     /// The node after the change. A removed node has no value, and this index as its `modified`.
     pub node: EventNode,
     /// The node before the change, if there was one.
     pub prev: Option<EventNode>,
-    /// Only the time to live was renewed: watchers are not told.
+    /// Whether only the TTL was refreshed; watchers are not notified.
     pub refresh: bool,
 }
 
 /// A node in an event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EventNode {
-    /// Its key.
+    /// The node's key.
     pub key: Key,
-    /// Its value; absent for directories and removed nodes.
+    /// The node's value; `None` for directories and removed nodes.
     pub value: Option<Value>,
-    /// Whether it is a directory.
+    /// Whether the node is a directory.
     pub dir: bool,
-    /// When it expires, in milliseconds of cluster time.
+    /// The expiry time, in milliseconds of cluster time.
     pub deadline: Option<u64>,
     /// `modifiedIndex`.
     pub modified: u64,
@@ -92,7 +92,7 @@ impl EventNode {
         }
     }
 
-    /// How a node is shown by the event that removes it.
+    /// A node as represented in the event that removes it.
     pub(crate) fn removed(key: &Key, node: &Node, index: u64) -> EventNode {
         EventNode {
             key: key.clone(),
@@ -116,7 +116,7 @@ impl EventNode {
 }
 
 impl Event {
-    /// Whether the change made a new node (status 201): a create, or a set of what was not there.
+    /// Whether the change created a node (status 201): a create, or a set of a key that did not exist.
     pub fn is_new(&self) -> bool {
         match self.action {
             Action::Create => true,
@@ -129,7 +129,7 @@ impl Event {
         }
     }
 
-    /// Whether it removed a directory, with all that was below it.
+    /// Whether the event removed a directory and its contents.
     pub fn removes_directory(&self) -> bool {
         self.action.removes() && self.node.dir
     }
@@ -158,7 +158,7 @@ impl Event {
     }
 }
 
-/// Seconds from `cluster_ms` to `deadline`, rounded up; negative when it is over.
+/// Seconds from `cluster_ms` to `deadline`, rounded up; negative if the deadline has passed.
 pub fn remaining_seconds(deadline: u64, cluster_ms: u64) -> i64 {
     let (seconds, sign) = match deadline.checked_sub(cluster_ms) {
         Some(left) => (left.div_ceil(1000), 1),
@@ -167,7 +167,7 @@ pub fn remaining_seconds(deadline: u64, cluster_ms: u64) -> i64 {
     sign * i64::try_from(seconds).unwrap_or(i64::MAX)
 }
 
-/// The field is left out when it would be 0.
+/// The `ttl` field of a response, which is omitted when it would be 0.
 fn ttl_field(deadline: u64, cluster_ms: u64) -> Option<i64> {
     Some(remaining_seconds(deadline, cluster_ms)).filter(|seconds| *seconds != 0)
 }

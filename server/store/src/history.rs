@@ -1,25 +1,26 @@
-//! The last events of the whole store, for watches that begin in the past.
+//! The store's recent events, for watches that start at a past index.
 
 use crate::digest::mix;
 use crate::event::Event;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// How many indexes the history reaches back. Clients count on the number; older events are forgotten.
+/// The number of indexes kept in the event history. Clients rely on this number; older events are discarded.
 pub const HISTORY_EVENTS: usize = 1000;
 
-/// One slot for each index up to the newest: an index without a visible event has an empty one.
+/// The event history: one slot per index, empty if the index has no visible event.
 #[derive(Clone, Default)]
 pub(crate) struct History {
     slots: VecDeque<Option<Arc<Event>>>,
     /// The index of the last slot.
     newest: u64,
-    /// Over all events so far.
+    /// A running hash of all events so far.
     hash: u64,
     bytes: usize,
 }
 
-/// An event's own value is either still in the tree or the previous value of a later event, unless its directory was removed.
+/// Estimates the memory retained by an event. Only one value is counted: the new value is either still in the
+/// tree or the previous value of a later event, unless its directory was removed.
 fn retained_bytes(event: &Event) -> usize {
     let values = [Some(&event.node), event.prev.as_ref()]
         .map(|node| node.and_then(|node| node.value.as_deref()).map_or(0, <[u8]>::len));
@@ -27,7 +28,7 @@ fn retained_bytes(event: &Event) -> usize {
 }
 
 impl History {
-    /// Continues a history whose newest index and hash are known; the slots are pushed afterwards.
+    /// Rebuilds a history from its slots, newest index and hash.
     pub(crate) fn restored(slots: VecDeque<Option<Arc<Event>>>, newest: u64, hash: u64) -> History {
         let bytes = slots.iter().flatten().map(|event| retained_bytes(event)).sum();
         History {
@@ -60,7 +61,7 @@ impl History {
         self.newest += 1;
     }
 
-    /// The oldest index that is still known, if older ones are not.
+    /// The oldest retained index, or `None` if no event has been discarded.
     pub(crate) fn oldest_if_truncated(&self) -> Option<u64> {
         let oldest = self.newest - self.slots.len() as u64 + 1;
         (oldest > 1).then_some(oldest)

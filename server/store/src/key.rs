@@ -4,41 +4,42 @@ use std::borrow::{Borrow, Cow};
 use std::fmt;
 use std::sync::Arc;
 
-/// The longest key. Every implied parent is a key too, so this and [`MAX_DEPTH`] bound what one write can make.
+/// Maximum key length. Implicit parent directories are keys too, so this and [`MAX_DEPTH`] limit how much one
+/// write can create.
 pub const MAX_KEY_BYTES: usize = 8 << 10;
 
-/// The most components of a key: bounds the recursion of a read and the parents that one write makes.
+/// Maximum path components in a key. Limits the recursion depth of a read and the parents created by one write.
 pub const MAX_DEPTH: usize = 128;
 
-/// The bytes of a file.
+/// The value of a v2 key.
 pub type Value = Arc<[u8]>;
 
 /// An absolute path without empty, `.` or `..` components and without a slash at the end; the root is `/`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key(Arc<[u8]>);
 
-/// Why bytes cannot be a key.
+/// Why a key is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     /// Longer than [`MAX_KEY_BYTES`].
     #[error("key of {bytes} bytes is longer than {MAX_KEY_BYTES}")]
     TooLong {
-        /// Its length.
+        /// The key's length.
         bytes: usize,
     },
     /// More components than [`MAX_DEPTH`].
     #[error("key has {components} components, more than {MAX_DEPTH}")]
     TooDeep {
-        /// Their number.
+        /// The number of components.
         components: usize,
     },
-    /// Not in the form that [`Key::parse`] gives.
+    /// Not in the canonical form that [`Key::parse`] produces.
     #[error("key is not a canonical path")]
     NotCanonical,
 }
 
 impl Key {
-    /// The key that a path means: a slash is put in front, then it is cleaned as by Go's `path.Clean`.
+    /// Parses a path: prepends a slash, then normalizes it like Go's `path.Clean`.
     pub fn parse(path: impl AsRef<[u8]>) -> Result<Key, KeyError> {
         let path = path.as_ref();
         if path.len() > MAX_KEY_BYTES {
@@ -80,8 +81,7 @@ impl Key {
         Ok(Key(bytes.into()))
     }
 
-    /// A key from bytes that must already be canonical. The limits have room for the name that a create in order
-    /// appends.
+    /// Validates bytes that must already be canonical. The limits allow for the suffix of an in-order key.
     pub(crate) fn canonical(bytes: &[u8]) -> Result<Key, KeyError> {
         if bytes == b"/" {
             return Ok(Key::root());
@@ -105,7 +105,7 @@ impl Key {
         Ok(Key(bytes.into()))
     }
 
-    /// `/`.
+    /// The root key, `/`.
     pub fn root() -> Key {
         Key(Arc::from(&b"/"[..]))
     }
@@ -125,7 +125,7 @@ impl Key {
         self.0.rsplit(|byte| *byte == b'/').next().unwrap_or_default()
     }
 
-    /// Whether `other` lies strictly below this key.
+    /// Whether `other` is a strict descendant of this key.
     pub fn is_ancestor_of(&self, other: &Key) -> bool {
         if self.is_root() {
             return !other.is_root();
@@ -133,12 +133,12 @@ impl Key {
         other.0.get(self.0.len()) == Some(&b'/') && other.0.starts_with(&self.0)
     }
 
-    /// The first `length` bytes as a key; the caller cuts at a slash.
+    /// The first `length` bytes as a key; `length` must be at a component boundary.
     pub(crate) fn prefix(&self, length: usize) -> Key {
         Key(Arc::from(&self.0[..length]))
     }
 
-    /// The key for an in-order child that the write with this index makes.
+    /// The in-order child key created by the write with this index.
     pub(crate) fn in_order_child(&self, index: u64) -> Key {
         let parent = if self.is_root() { &[] } else { self.as_bytes() };
         let mut bytes = Vec::with_capacity(parent.len() + IN_ORDER_BYTES);
@@ -147,7 +147,7 @@ impl Key {
         Key(bytes.into())
     }
 
-    /// Where each proper ancestor below the root ends, longest first.
+    /// The end offset of each proper ancestor except the root, longest first.
     pub(crate) fn ancestor_ends(&self) -> impl Iterator<Item = usize> + '_ {
         self.0
             .iter()
@@ -158,7 +158,7 @@ impl Key {
             .map(|(at, _)| at)
     }
 
-    /// Where the component after the first `end` bytes ends (`end` is 0 or at a slash).
+    /// The end offset of the component after offset `end`, which is 0 or at a slash.
     pub(crate) fn next_component_end(&self, end: usize) -> usize {
         let rest = &self.0[end + 1..];
         rest.iter()
@@ -167,10 +167,10 @@ impl Key {
     }
 }
 
-/// A slash and twenty digits.
+/// Length of an in-order key's suffix: a slash and twenty digits.
 const IN_ORDER_BYTES: usize = 21;
 
-/// The half-open range of bytes in which exactly the keys below `parent` lie.
+/// The half-open byte range that contains exactly the descendants of `parent`.
 pub(crate) fn descendant_range(parent: &[u8]) -> (Vec<u8>, Vec<u8>) {
     let parent = if parent == b"/" { &[] } else { parent };
     let mut from = Vec::with_capacity(parent.len() + 1);
@@ -187,7 +187,7 @@ impl Borrow<[u8]> for Key {
     }
 }
 
-/// Bytes as text. As in etcd, each byte that is no UTF-8 becomes one U+FFFD.
+/// Converts bytes to text. As in etcd, each invalid UTF-8 byte becomes one U+FFFD.
 pub(crate) fn to_string_lossy(bytes: &[u8]) -> Cow<'_, str> {
     if let Ok(text) = str::from_utf8(bytes) {
         return Cow::Borrowed(text);

@@ -1,5 +1,5 @@
-//! Leases: keys that others live as long as. Whatever hangs on a lease is found from it, so that its renewal is one write
-//! and its end leaves no key behind.
+//! v2 leases: keys whose lifetime other keys share. Attached keys are indexed by lease, so renewing takes one
+//! write and ending a lease removes all its keys.
 
 use crate::apply::Store;
 use crate::command::Put;
@@ -12,25 +12,25 @@ use std::fmt;
 use std::num::NonZeroU64;
 use std::ops::Bound;
 
-/// Names a lease for as long as anything hangs on it: the index of the first write that did. The same key may be a lease
-/// again after it was gone, under another number.
+/// Identifies a lease while keys are attached to it: the index of the write that attached the first. A lease
+/// key that is deleted and recreated gets a new number.
 pub(crate) type LeaseNumber = NonZeroU64;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Lease {
-    /// The key; none once that is gone, when all that hangs here is due.
+    /// The lease key; `None` once it is removed, which makes all attached keys due for expiry.
     pub(crate) key: Option<Key>,
-    /// When it ends, or when it ended; in milliseconds of cluster time.
+    /// When the lease expires or ended, in milliseconds of cluster time.
     pub(crate) deadline: Option<u64>,
 }
 
-/// The leases on which something hangs.
+/// All leases that have keys attached.
 #[derive(Clone, Default)]
 pub(crate) struct Leases {
     by_number: OrdMap<LeaseNumber, Lease>,
-    /// Those whose key is there.
+    /// Leases whose key still exists.
     by_key: OrdMap<Key, LeaseNumber>,
-    /// Those whose key is gone.
+    /// Leases whose key has been removed.
     revoked: OrdSet<LeaseNumber>,
     attached: OrdSet<(LeaseNumber, Key)>,
 }
@@ -46,7 +46,7 @@ impl Leases {
         self.by_number.is_empty()
     }
 
-    /// When a node ends.
+    /// A node's expiry time, from its lease or its own TTL.
     pub(crate) fn deadline_of(&self, node: &Node) -> Option<u64> {
         match node.lease {
             Some(number) => self.by_number.get(&number)?.deadline,
@@ -54,12 +54,12 @@ impl Leases {
         }
     }
 
-    /// The first key whose lease is gone.
+    /// The first key attached to a lease that has ended.
     pub(crate) fn due(&self) -> Option<&Key> {
         self.first_attached(*self.revoked.get_min()?)
     }
 
-    /// The first key that hangs on a lease.
+    /// The first key attached to a lease.
     fn first_attached(&self, number: LeaseNumber) -> Option<&Key> {
         let first = self.attached.range((number, Key::root())..).next();
         first.filter(|(on, _)| *on == number).map(|(_, key)| key)
@@ -69,7 +69,7 @@ impl Leases {
         self.by_key.contains_key(key)
     }
 
-    /// The number of a lease, which is made if nothing hangs on it yet.
+    /// Returns the number of the lease at `key`, registering it if no key is attached yet.
     fn get_or_register(&mut self, key: &Key, deadline: Option<u64>, new_number: LeaseNumber) -> LeaseNumber {
         if let Some(number) = self.by_key.get(key) {
             return *number;
@@ -81,7 +81,7 @@ impl Leases {
         new_number
     }
 
-    /// A node was replaced: the key hangs where the new one says.
+    /// Moves a key from its old lease to its new one.
     pub(crate) fn reattach(&mut self, key: &Key, old: Option<LeaseNumber>, new: Option<LeaseNumber>) {
         if old == new {
             return;
@@ -104,7 +104,7 @@ impl Leases {
         }
     }
 
-    /// A key was written: if it is a lease, all that hangs on it ends when it does.
+    /// Called when a key is written: if it is a lease, updates the deadline of its attached keys.
     pub(crate) fn renew(&mut self, key: &Key, deadline: Option<u64>) {
         if let Some(number) = self.by_key.get(key) {
             let key = Some(key.clone());
@@ -112,7 +112,7 @@ impl Leases {
         }
     }
 
-    /// A key is gone: if it was a lease, all that hangs on it is due.
+    /// Called when a key is removed: if it was a lease, its attached keys become due for expiry.
     pub(crate) fn revoke(&mut self, key: &Key, now: u64) {
         if let Some(number) = self.by_key.remove(key) {
             let planned = self.by_number.get(&number).and_then(|lease| lease.deadline);
@@ -122,7 +122,7 @@ impl Leases {
         }
     }
 
-    /// The same for all keys below a directory.
+    /// Revokes all leases whose key is below a directory.
     pub(crate) fn revoke_below(&mut self, directory: &Key, now: u64) {
         let (from, to) = descendant_range(directory.as_bytes());
         let range = (Bound::Included(from.as_slice()), Bound::Excluded(to.as_slice()));
@@ -132,7 +132,7 @@ impl Leases {
         }
     }
 
-    /// The leases after a number.
+    /// The leases with a number greater than `number`.
     pub(crate) fn after(&self, number: u64) -> impl Iterator<Item = (LeaseNumber, &Lease)> {
         let from = NonZeroU64::MIN.saturating_add(number);
         self.by_number
@@ -140,7 +140,7 @@ impl Leases {
             .map(|(number, lease)| (*number, lease))
     }
 
-    /// Adds a lease of a snapshot; says whether no other has its number or its key.
+    /// Restores a lease from a snapshot; returns false if its number or key is a duplicate.
     pub(crate) fn restore(&mut self, number: LeaseNumber, lease: Lease) -> bool {
         let is_new = match &lease.key {
             Some(key) => self.by_key.insert(key.clone(), number).is_none(),
@@ -154,7 +154,7 @@ impl Leases {
         self.by_number.contains_key(&number)
     }
 
-    /// The hash so far with all leases. What hangs on them is part of the nodes.
+    /// Mixes all leases into the hash. Attachments are hashed with the nodes.
     pub(crate) fn mix_into(&self, mut hash: u64) -> u64 {
         for (number, lease) in &self.by_number {
             hash = mix(hash, number.get());
@@ -166,7 +166,7 @@ impl Leases {
 }
 
 impl Store {
-    /// Whether something hangs on every lease, and the keys of those that are not over are there.
+    /// Whether every lease has an attached key, and the key of every live lease exists.
     pub(crate) fn leases_are_consistent(&self) -> bool {
         self.leases.by_number.iter().all(|(number, lease)| {
             let exists = lease.key.as_ref().is_none_or(|key| self.tree.contains(key));
@@ -174,7 +174,7 @@ impl Store {
         })
     }
 
-    /// Fails unless the key may hang on the lease that is asked for.
+    /// Checks that the key can be attached to the requested lease.
     pub(crate) fn check_lease(&self, put: &Put) -> Result<(), StoreError> {
         let Some(lease) = &put.lease else { return Ok(()) };
         let invalid = |why: &str| self.reject(code::INVALID_FIELD, format_args!("lease {lease} {why}"));
@@ -199,7 +199,7 @@ impl Store {
         Ok(())
     }
 
-    /// The lease that a key is to hang on, which was checked.
+    /// The number of the already validated lease that a put attaches its key to.
     pub(crate) fn lease_of(&mut self, put: &Put) -> Option<LeaseNumber> {
         let lease = put.lease.as_ref()?;
         let deadline = self.tree.get(lease)?.deadline;

@@ -1,8 +1,9 @@
-//! The keyspace as a pure, deterministic state machine: a tree of files and directories with the semantics of etcd's v2
-//! keys, and beside it the keys of v3. `Store::apply` takes one replicated command at a time; no clock, no randomness, no IO.
+//! The keyspace as a pure, deterministic state machine: a tree of files and directories with etcd v2
+//! semantics, plus the v3 keys. `Store::apply` applies one replicated command at a time, with no clock,
+//! randomness or I/O.
 //!
-//! Equal command sequences give equal states and equal [`Store::digest`]s on every member. Time is *cluster time*: a
-//! replicated, monotone count of milliseconds that comes in with each command.
+//! Equal command sequences give equal states and equal [`Store::digest`]s on every member. Time is *cluster
+//! time*: a replicated, monotonic millisecond counter carried by each command.
 
 #![forbid(unsafe_code)]
 

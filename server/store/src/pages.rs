@@ -1,4 +1,5 @@
-//! An ordered map of nodes in pages, each of which knows the sum of its hashes: a range goes page by page, not node by node.
+//! An ordered map of nodes, split into pages that cache the sum of their hashes, so that a range can be
+//! removed page by page instead of node by node.
 
 use crate::key::Key;
 use crate::tree::Node;
@@ -6,17 +7,18 @@ use imbl::OrdMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// A page with more nodes is split. That, and the two ends of a range, cost a step for each node of a page.
+/// A page with more nodes is split. Splitting, and removing the partial pages at both ends of a range, are
+/// linear in the page size.
 const MAX_PAGE_NODES: usize = if cfg!(test) { 8 } else { 1024 };
 
-/// About what a node takes in memory beside its key and value.
+/// Approximate memory overhead of a node, excluding its key and value.
 pub(crate) const NODE_OVERHEAD_BYTES: usize = 200;
 
 fn bytes(key_bytes: usize, node: &Node) -> usize {
     NODE_OVERHEAD_BYTES + key_bytes + node.value.as_deref().map_or(0, <[u8]>::len)
 }
 
-/// A node and its hash, which is kept so that nothing has to read a value again.
+/// A node with its cached hash, so that values are never rehashed.
 type HashedNode = (Arc<Node>, u64);
 
 #[derive(Clone, Default)]
@@ -24,7 +26,7 @@ struct Page {
     nodes: OrdMap<Key, HashedNode>,
     /// The sum of the hashes.
     hash: u64,
-    /// How many of the nodes end some time.
+    /// The number of nodes with a TTL or lease.
     expiring: usize,
     bytes: usize,
 }
@@ -52,7 +54,7 @@ impl Page {
         self.expiring -= usize::from(node.can_expire());
     }
 
-    /// Moves the last so many nodes to a new page; gives it with its first key.
+    /// Moves the last `count` nodes to a new page; returns its first key and the page.
     fn split_off(&mut self, count: usize) -> Option<(Key, Page)> {
         let moved: Vec<Key> = self.nodes.keys().rev().take(count).cloned().collect();
         let mut upper = Page::default();
@@ -63,10 +65,11 @@ impl Page {
     }
 }
 
-/// A clone is cheap and shares everything. Where pages begin depends on the order of writes, and shows nowhere.
+/// The paged map; clones are cheap and share all data. Page boundaries depend on the order of writes but are
+/// not observable.
 #[derive(Clone, Default)]
 pub(crate) struct Pages {
-    /// Each has the keys from its own up to that of the next. None is empty.
+    /// Pages by start key; each covers the keys up to the next page's start. No page is empty.
     pages: OrdMap<Key, Page>,
     len: usize,
     bytes: usize,
@@ -100,7 +103,7 @@ impl Pages {
         let page = self.pages.entry(first).or_default();
         let old = page.insert(key.clone(), (Arc::new(node), hash));
         if page.nodes.len() > MAX_PAGE_NODES {
-            // Keys that come in their order, as those of a snapshot do, leave full pages behind and never move.
+            // Sequential inserts, as when restoring a snapshot, leave full pages and never move existing nodes.
             let appends = is_last && page.nodes.get_max().is_some_and(|(last, _)| last == key);
             let upper = page.split_off(if appends { 1 } else { MAX_PAGE_NODES / 2 });
             self.pages.extend(upper);
@@ -127,7 +130,7 @@ impl Pages {
         node
     }
 
-    /// Removes the nodes with `from <= key < to`, and shows those to `timed` that would have ended some time.
+    /// Removes the nodes with `from <= key < to`, calling `on_expiring` for each that has a TTL or lease.
     pub(crate) fn remove_between(
         &mut self,
         from: &[u8],
@@ -162,7 +165,7 @@ impl Pages {
         pages.into_iter()
     }
 
-    /// The nodes from a key on, in the order of bytes.
+    /// The nodes starting at a key, in byte order.
     pub(crate) fn range<'a>(
         &'a self,
         from: Bound<&[u8]>,
@@ -193,7 +196,7 @@ mod tests {
         Key::parse(format!("/{number:04}")).unwrap()
     }
 
-    /// Its hash is its `modified`.
+    /// A test node that stores its hash in `modified`.
     fn node(hash: u64) -> Node {
         Node {
             value: None,

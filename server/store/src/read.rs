@@ -1,4 +1,4 @@
-//! Reading a state that stands still.
+//! Reads from an immutable view of the store.
 
 use crate::auth::Auth;
 use crate::command::Kind;
@@ -12,10 +12,10 @@ use crate::v3::{TokenKey, V3State, V3Write};
 use berth_mvcc::Keyspace;
 use std::sync::Arc;
 
-/// The longest value of a write that counts as upkeep.
+/// Maximum value size of an essential write, one that is still accepted when the disk is nearly full.
 const MAX_ESSENTIAL_VALUE_BYTES: usize = 4 << 10;
 
-/// The keyspace at one point of the log, for readers: cheap to clone, never changing.
+/// An immutable view of the keyspace as of one log index; cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct View {
     tree: Tree,
@@ -27,27 +27,27 @@ pub struct View {
     v3: V3State,
 }
 
-/// A node as a get shows it.
+/// A node as returned by a get.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeView {
-    /// Its key.
+    /// The node's key.
     pub key: Key,
     /// The value of a file.
     pub value: Option<Value>,
-    /// Whether it is a directory.
+    /// Whether the node is a directory.
     pub dir: bool,
-    /// When it expires, in milliseconds of cluster time.
+    /// The expiry time, in milliseconds of cluster time.
     pub deadline: Option<u64>,
     /// `modifiedIndex`; 0 for the root.
     pub modified: u64,
     /// `createdIndex`; 0 for the root.
     pub created: u64,
-    /// The visible children, sorted by key; always empty where the get does not reach.
+    /// The non-hidden children, sorted by key; empty below the requested depth.
     pub nodes: Vec<NodeView>,
 }
 
 impl NodeView {
-    /// The `ttl` field at a moment of cluster time.
+    /// The `ttl` field at the given cluster time.
     pub fn ttl(&self, cluster_ms: u64) -> Option<i64> {
         Some(remaining_seconds(self.deadline?, cluster_ms)).filter(|seconds| *seconds != 0)
     }
@@ -66,7 +66,7 @@ impl NodeView {
 }
 
 impl View {
-    /// Its nodes in small pieces, so that the caller can free them bit by bit.
+    /// Splits the view's nodes into small chunks, so that the caller can free them incrementally.
     pub fn into_chunks(self) -> impl Iterator<Item = impl Sized> {
         self.tree.into_chunks()
     }
@@ -91,12 +91,12 @@ impl View {
         }
     }
 
-    /// The index of the last change in it.
+    /// The index of the last change in this view.
     pub fn index(&self) -> u64 {
         self.index
     }
 
-    /// Its cluster time in milliseconds: that of the last command, so it can lie behind the leader's.
+    /// The cluster time of the last applied command, in milliseconds; it may lag behind the leader's clock.
     pub fn cluster_ms(&self) -> u64 {
         self.cluster_ms
     }
@@ -116,13 +116,13 @@ impl View {
         &self.v3.keyspace
     }
 
-    /// Whether a member stays without a vote until a client promotes it.
+    /// Whether the member stays a learner until a client explicitly promotes it.
     pub fn needs_manual_promotion(&self, id: u64) -> bool {
         self.v3.manual_learners.contains(&id)
     }
 
-    /// Whether a command does no more than keep alive, change a little or remove what is there and has a time to live, or removes
-    /// something else: what has to go on where there is hardly any room for the log.
+    /// Whether a command must still be accepted when the log is nearly out of disk space: deletes, and
+    /// renewals or small updates of existing keys with a TTL.
     pub fn is_essential(&self, kind: &Kind) -> bool {
         match kind {
             Kind::Delete { .. } | Kind::CompareAndDelete { .. } => true,
@@ -153,7 +153,7 @@ impl View {
         })
     }
 
-    /// About the memory that the keys of both APIs take, with v3's history.
+    /// Approximate memory used by the v2 and v3 keys, including the v3 history.
     pub fn bytes(&self) -> u64 {
         self.tree.bytes() as u64 + self.v3.keyspace.bytes()
     }
@@ -178,12 +178,12 @@ impl View {
         self.len() == 0
     }
 
-    /// A node; a directory with its visible children, and with `recursive` all below. Children are always sorted.
+    /// Gets a node. A directory includes its non-hidden children, or with `recursive` all descendants, always sorted.
     pub fn get(&self, key: &Key, recursive: bool) -> Result<NodeView, StoreError> {
         self.read(key, recursive, &mut { usize::MAX })
     }
 
-    /// The same, but none if more than `most` nodes are below it: reading those takes its time.
+    /// Like `get`, but returns `None` if there are more than `limit` descendants to read, which would be slow.
     pub fn get_limited(
         &self,
         key: &Key,
@@ -195,7 +195,7 @@ impl View {
         Ok((budget > 0).then_some(node))
     }
 
-    /// Reads until there is no room for another node.
+    /// Reads a node and at most `budget` descendants.
     fn read(&self, key: &Key, recursive: bool, budget: &mut usize) -> Result<NodeView, StoreError> {
         let refuse = |code, end| Err(StoreError::new(code, key.prefix(end), self.index));
         match self.tree.locate(key) {
@@ -218,7 +218,7 @@ impl View {
         }
     }
 
-    /// The recursion is as deep as the deepest key, which has a bound.
+    /// The recursion is bounded by the maximum key depth.
     fn children(&self, parent: &Key, recursive: bool, budget: &mut usize) -> Vec<NodeView> {
         let mut children = Vec::new();
         let (mut from, to) = descendant_range(parent.as_bytes());
@@ -227,7 +227,7 @@ impl View {
             for (key, node) in self.tree.between(&from, &to) {
                 let name = &key.as_bytes()[start..];
                 if let Some(end) = name.iter().position(|byte| *byte == b'/') {
-                    // Below a child: go on behind everything below that child.
+                    // This key is in a child's subtree: seek past the subtree.
                     from = descendant_range(&key.as_bytes()[..start + end]).1;
                     continue 'seek;
                 }
@@ -261,7 +261,7 @@ mod tests {
         for path in ["/a/1", "/a/2", "/a/b/3", "/a/_hidden", "/c"] {
             store
                 .apply(&Kind::Set(Put::file(key(path), b"x".to_vec())).into())
-                .expect("a place");
+                .expect("the write succeeds");
         }
         let view = store.view();
         for (path, recursive, nodes) in [("/a", true, 4), ("/a", false, 3), ("/", true, 6), ("/c", true, 0)] {
@@ -300,7 +300,7 @@ mod tests {
             })
         };
         for kind in [transaction(both), Kind::Set(file("/for-ever", b"1"))] {
-            store.apply(&kind.into()).expect("it is taken");
+            store.apply(&kind.into()).expect("the write succeeds");
         }
         let delete = Kind::Delete {
             key: key("/for-ever"),

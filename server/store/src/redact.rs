@@ -1,4 +1,5 @@
-//! Copies of the state without its secrets, for backups. These changes bypass the log, so they are never for a member's own state.
+//! Redacts secrets from a copy of the state, for backups. These changes bypass the log and must never be
+//! applied to a member's live state.
 
 use crate::apply::Store;
 use crate::event::Event;
@@ -11,12 +12,12 @@ fn is_within(event: &Event, directory: &Key) -> bool {
 }
 
 impl Store {
-    /// Whether a directory exists, or the history has events of it.
+    /// Whether the directory exists or appears in the event history.
     pub fn has_traces_of(&self, directory: &Key) -> bool {
         self.tree.contains(directory) || self.history.since(0).any(|event| is_within(event, directory))
     }
 
-    /// Drops the key for tokens, and the events of a directory. Their indexes stay in the history.
+    /// Removes the token signing key and a directory's events. Their indexes remain in the history as empty slots.
     pub fn redact(&mut self, directory: &Key) {
         self.v3.token_key = None;
         let slots = self
@@ -27,7 +28,8 @@ impl Store {
         self.history = History::restored(slots.collect(), self.index, self.history.hash());
     }
 
-    /// Replaces each value below a directory, and keeps its indexes and its deadline. Stops with `None` where `replace` does.
+    /// Replaces every value below a directory, keeping indexes and deadlines. Stops and returns `None` if
+    /// `replace` does.
     pub fn replace_values(
         &mut self,
         directory: &Key,

@@ -1,4 +1,4 @@
-//! The writes that remove: delete, compare-and-delete, expiry.
+//! Removing v2 keys: delete, compare-and-delete and expiry.
 
 use crate::apply::{Applied, EXPIRIES_PER_TICK, Store};
 use crate::command::Condition;
@@ -29,7 +29,7 @@ impl Store {
         condition: &Condition,
     ) -> Result<Applied, StoreError> {
         if key.is_root() {
-            // This one refusal of etcd names no key.
+            // etcd returns this particular error without a key.
             return self.reject(code::NOT_A_FILE, "");
         }
         let node = self.existing(key)?;
@@ -42,13 +42,13 @@ impl Store {
         Ok(applied)
     }
 
-    /// What hangs on a lease that is gone; else what is due by its own time, soonest first.
+    /// The next key to expire: first keys whose lease has ended, then keys past their own deadline, earliest first.
     fn due(&self) -> Option<Key> {
         let attached = self.leases.due().cloned();
         attached.or_else(|| self.deadlines.due(self.cluster_ms))
     }
 
-    /// Removes what is due, in the order of time; a lease takes with it what hangs there.
+    /// Removes due keys in deadline order, including the keys attached to an expired lease.
     pub(crate) fn expire(&mut self) -> Applied {
         let mut applied = Applied::default();
         while applied.events.len() < EXPIRIES_PER_TICK {
@@ -65,7 +65,7 @@ impl Store {
         applied
     }
 
-    /// Removes a node with all below it, in one event.
+    /// Removes a node and its descendants with a single event.
     fn remove(&mut self, action: Action, key: &Key, node: &Node, applied: &mut Applied) {
         let index = self.index + 1;
         let prev = Some(self.event_node(key, node));

@@ -1,8 +1,8 @@
-//! The whole state as a sequence of small chunks, and back. A restored state goes on exactly as the original would.
+//! Serializes the whole state to small chunks and restores it. A restored store behaves exactly like the original.
 //!
-//! The chunks cut one stream of records: a header, users and roles if there ever were any, what belongs to v3 if it was ever
-//! used, leases if there are any, the nodes in the order of keys, the slots of the history, an end with a hash over everything. A
-//! record is its length and its bytes.
+//! The chunks split one stream of length-prefixed records: a header, users and roles (if ever used), v3 state
+//! (if ever used), leases (if any), the nodes in key order, the history slots, and an end record with a hash
+//! of everything.
 
 mod stream;
 
@@ -24,74 +24,74 @@ use crate::v3;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// The most bytes in a chunk: small enough that sled keeps them in its pages.
+/// Maximum chunk size; small enough for sled to store inline in its pages.
 pub const CHUNK_BYTES: usize = 8 << 10;
 
-/// Says how the records are laid out. Another number is refused.
+/// The base snapshot format version. Unknown versions are rejected.
 const SNAPSHOT_VERSION: u64 = 1;
 
-/// Added to the version when users and roles stand behind the header. A state that never had any is written without, in the
-/// older layout, which older members read.
+/// Added to the version if users and roles follow the header. A store that never had any uses the older
+/// format, which older members can read.
 const WITH_AUTH: u64 = 1;
 
-/// Added to the version when leases follow, and each node tells on which it hangs; likewise only if there are any.
+/// Added to the version if there are leases; lease records follow, and each node includes its lease number.
 const WITH_LEASES: u64 = 2;
 
-/// Added to the version when the records of v3 follow; likewise only if there are any.
+/// Added to the version if v3 records follow.
 const WITH_V3: u64 = 4;
 
-/// The longest record that is read back: an event with the two largest values a command can carry.
+/// Maximum record size when reading: an event with two values of the maximum command size.
 const MAX_RECORD_BYTES: usize = 2 * crate::command::MAX_COMMAND_BYTES + (64 << 10);
 
-/// No store gets so far; a larger index in a header is damage, and sums with it could overflow.
+/// No store reaches this index. A larger one in a header is corruption and could cause overflows.
 const MAX_INDEX: u64 = u64::MAX >> 1;
 
-/// Why chunks are not a state.
+/// Why a snapshot cannot be restored.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotError {
-    /// A chunk is missing, doubled or in the wrong place.
+    /// A chunk is missing, duplicated or out of order.
     #[error("snapshot chunk {expected} is missing or out of order")]
     Sequence {
-        /// The number that should have come.
+        /// The expected sequence number.
         expected: u64,
     },
-    /// A record cannot be read.
+    /// A record cannot be decoded.
     #[error("snapshot record cannot be read")]
     Record(#[from] CodecError),
     /// Records are not in the order header, nodes, history, end.
-    #[error("snapshot record {tag} is in the wrong place")]
+    #[error("snapshot record {tag} is out of order")]
     Order {
-        /// Its kind.
+        /// The record's tag.
         tag: u8,
     },
-    /// The header contradicts itself.
+    /// The header is inconsistent.
     #[error("snapshot header is not valid")]
     Header,
-    /// A node that no state can contain at this place.
+    /// A node is invalid or out of order.
     #[error("snapshot node {key} is not valid")]
     Node {
-        /// Its key.
+        /// The node's key.
         key: Key,
     },
-    /// Users and roles that no state can contain.
+    /// The users or roles are invalid.
     #[error("snapshot of users and roles is not valid")]
     Auth,
-    /// Leases that no state can contain.
+    /// The leases are invalid.
     #[error("snapshot of leases is not valid")]
     Leases,
-    /// Keys or leases of v3 that no state can contain.
+    /// The v3 keys or leases are invalid.
     #[error("snapshot of v3 is not valid")]
     V3(#[from] berth_mvcc::InvalidKeyspace),
-    /// An event that does not belong where it stands.
+    /// An event does not match its history slot.
     #[error("snapshot event {index} is not valid")]
     Event {
-        /// The index that belongs there.
+        /// The expected index.
         index: u64,
     },
-    /// The bytes are not those that were written.
+    /// The hash does not match: the data is corrupt.
     #[error("snapshot hash does not match")]
     Hash,
-    /// The end is missing.
+    /// The end record is missing.
     #[error("snapshot is incomplete")]
     Incomplete,
 }
@@ -101,9 +101,9 @@ const TAG_NODE: u8 = 2;
 const TAG_EVENT: u8 = 3;
 const TAG_NO_EVENT: u8 = 4;
 const TAG_END: u8 = 5;
-// 6 to 8 are users and roles.
+// Tags 6 to 8 are used for users and roles.
 const TAG_LEASE: u8 = 9;
-// 10 to 14 are those of v3.
+// Tags 10 to 15 are used for v3.
 
 const FLAG_DIR: u8 = 1;
 const FLAG_VALUE: u8 = 2;
@@ -113,8 +113,8 @@ const FLAG_PREV: u8 = 2;
 const FLAG_HAS_KEY: u8 = 1;
 
 impl Store {
-    /// The chunks of this state: sequence numbers from 0 as eight bytes, highest first, with at most [`CHUNK_BYTES`] each.
-    /// They are made one by one, from a cheap clone.
+    /// Serializes the state lazily from a cheap clone. Each chunk has an 8-byte big-endian sequence number,
+    /// starting at 0, and at most [`CHUNK_BYTES`] of data.
     pub fn chunks(&self) -> Chunks {
         Chunks {
             store: self.clone(),
@@ -125,7 +125,7 @@ impl Store {
     }
 }
 
-/// The chunks of a state, in order.
+/// An iterator over a snapshot's chunks.
 #[derive(Debug)]
 pub struct Chunks {
     store: Store,
@@ -168,7 +168,7 @@ impl Chunks {
                 records.push(&header_record(store));
                 Part::Auth
             }
-            // All at once: their size is bounded.
+            // Write all auth records at once; their total size is limited.
             Part::Auth => {
                 auth_records(store).for_each(|record| records.push(&record));
                 Part::V3(v3::RecordCursor::Header)
@@ -248,7 +248,7 @@ fn lease_record(number: LeaseNumber, lease: &Lease) -> Vec<u8> {
     out.finish()
 }
 
-/// When a lease ends is told by the node of its key.
+/// Reads a lease record. A live lease's deadline comes from its key's node.
 fn read_lease(from: &mut Reader<'_>) -> Result<(u64, Lease), CodecError> {
     let number = from.varint()?;
     let (mut key, mut deadline) = (None, None);
@@ -373,7 +373,7 @@ fn read_action(tag: u8) -> Result<Action, CodecError> {
     })
 }
 
-/// Builds a state from its chunks, checking everything on the way.
+/// Restores a store from snapshot chunks, validating them as they arrive.
 #[derive(Debug, Default)]
 pub struct Restorer {
     store: Store,
@@ -397,11 +397,11 @@ struct Header {
     has_auth: bool,
     /// Leases follow.
     has_leases: bool,
-    /// The records of v3 follow.
+    /// v3 records follow.
     has_v3: bool,
 }
 
-/// The state of a sequence of chunks.
+/// Restores a store from a sequence of chunks.
 pub fn restore<K: AsRef<[u8]>, V: AsRef<[u8]>>(
     chunks: impl IntoIterator<Item = (K, V)>,
 ) -> Result<Store, SnapshotError> {
@@ -413,12 +413,12 @@ pub fn restore<K: AsRef<[u8]>, V: AsRef<[u8]>>(
 }
 
 impl Restorer {
-    /// Expects the first chunk.
+    /// Creates a restorer that expects chunk 0.
     pub fn new() -> Restorer {
         Restorer::default()
     }
 
-    /// Takes the next chunk.
+    /// Processes the next chunk.
     pub fn push(&mut self, number: &[u8], chunk: &[u8]) -> Result<(), SnapshotError> {
         if number != self.sequence.to_be_bytes() || chunk.len() > CHUNK_BYTES {
             return Err(SnapshotError::Sequence {
@@ -438,7 +438,7 @@ impl Restorer {
         Ok(())
     }
 
-    /// The state, if the chunks were complete.
+    /// Returns the restored store; fails if the snapshot is incomplete.
     pub fn finish(mut self) -> Result<Store, SnapshotError> {
         let header = self.header.filter(|_| self.ended && self.bytes.is_empty());
         let header = header.ok_or(SnapshotError::Incomplete)?;
@@ -570,7 +570,7 @@ impl Restorer {
     fn restore_slot(&mut self, event: Option<Event>) -> Result<(), SnapshotError> {
         let slots = self.header.as_ref().map_or(0, |header| header.slots);
         let left = slots.saturating_sub(self.slots.len());
-        // With one slot left this is the newest index.
+        // The last remaining slot has the newest index.
         let index = (self.store.index + 1).saturating_sub(left as u64);
         if left == 0 || event.as_ref().is_some_and(|event| event.index != index) {
             return Err(SnapshotError::Event { index });
@@ -599,7 +599,7 @@ impl Restorer {
     }
 }
 
-/// The record at a place and where the next begins; none if it is not complete yet.
+/// The record at an offset and the offset of the next one; `None` if it is still incomplete.
 fn next_record(bytes: &[u8], at: usize) -> Result<Option<(&[u8], usize)>, SnapshotError> {
     let mut from = Reader::new(&bytes[at..]);
     let length = match from.varint() {

@@ -1,12 +1,12 @@
 //! Counters of applied writes. They depend on the commands only, so all members agree; reads are counted where they
 //! are served, not here.
 
-/// How often something was done and refused.
+/// Success and failure counts of an operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Count {
-    /// Done.
+    /// Successful operations.
     pub success: u64,
-    /// Refused.
+    /// Failed operations.
     pub fail: u64,
 }
 
@@ -23,24 +23,24 @@ impl Count {
 /// Counters by action.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// set.
+    /// `set` operations.
     pub sets: Count,
-    /// delete.
+    /// `delete` operations.
     pub deletes: Count,
-    /// update.
+    /// `update` operations.
     pub updates: Count,
-    /// create, also in order.
+    /// `create` operations, including in-order keys.
     pub creates: Count,
-    /// compareAndSwap.
+    /// `compareAndSwap` operations.
     pub swaps: Count,
-    /// compareAndDelete.
+    /// `compareAndDelete` operations.
     pub compare_deletes: Count,
     /// Expired nodes.
     pub expired: u64,
 }
 
 impl Stats {
-    /// All numbers in a fixed order, for the snapshot.
+    /// All counters in a fixed order, for snapshots.
     pub(crate) fn numbers(&self) -> [u64; 13] {
         let Stats {
             sets,

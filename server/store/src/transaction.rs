@@ -1,4 +1,4 @@
-//! Several writes in one step: all of them if every condition holds, else none.
+//! v2 transactions: several writes applied atomically if all conditions hold.
 
 use crate::apply::{Applied, Store};
 use crate::codec::{CodecError, Reader, Writer};
@@ -7,34 +7,34 @@ use crate::error::{StoreError, code};
 use crate::key::{Key, Value};
 use std::sync::Arc;
 
-/// Conditions and writes. The conditions are held against the state before the first write.
+/// Conditions and writes. The conditions are evaluated before the first write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Transaction {
-    /// What has to hold.
+    /// The preconditions.
     pub conditions: Vec<Requirement>,
-    /// What to write, in this order: sets, creates, updates and deletes, also those with a condition of their own.
+    /// The writes, in order: sets, creates, updates and deletes, including conditional ones.
     pub writes: Vec<Kind>,
 }
 
-/// What has to hold for one key.
+/// A precondition on one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Requirement {
-    /// Which key.
+    /// The key to check.
     pub key: Key,
-    /// Whether it has to be there; `None` is no condition. With `Some(false)` the rest means nothing.
+    /// Whether the key must exist; `None` is no condition. With `Some(false)`, `condition` is ignored.
     pub exists: Option<bool>,
-    /// The value and the index that it must have. Only a file has a value.
+    /// The required value and index. Only files have a value.
     pub condition: Condition,
 }
 
 impl Store {
-    /// An event for each write, with an index of its own.
+    /// Applies a transaction. Each write produces an event with its own index.
     pub(crate) fn transact(&mut self, transaction: &Transaction) -> Result<Applied, StoreError> {
         for requirement in &transaction.conditions {
             self.require(requirement)
                 .map_err(|error| with_key(&requirement.key, error))?;
         }
-        // The history is long and not needed for the writes: without it a copy of the state is cheap.
+        // Move the large history out, which the writes do not need, so that the rollback copy is cheap.
         let history = std::mem::take(&mut self.history);
         let before = self.clone();
         let mut all = Applied::default();
@@ -92,7 +92,7 @@ impl Store {
     }
 }
 
-/// The error with the key that it is about in its cause: alone that would not tell which of several it was.
+/// Adds the key to the error's cause, to show which of the transaction's keys failed.
 fn with_key(key: &Key, error: StoreError) -> StoreError {
     let key = key.to_string();
     let cause_is_key = error.code != code::NOT_A_DIRECTORY && key.starts_with(&error.cause);
@@ -126,7 +126,7 @@ pub(crate) fn write_transaction(out: &mut Writer, transaction: &Transaction) {
     }
 }
 
-/// Memory is taken as the parts come: their number alone proves nothing.
+/// Reads a transaction. The counts are untrusted, so nothing is preallocated.
 pub(crate) fn read_transaction(from: &mut Reader<'_>) -> Result<Transaction, CodecError> {
     let mut transaction = Transaction::default();
     for _ in 0..from.varint()? {

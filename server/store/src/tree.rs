@@ -1,6 +1,6 @@
 //! The nodes, in one flat ordered map: a directory's descendants are the keys that begin with it and a slash.
 //!
-//! Invariant: every proper prefix of a key in the map, but the root, is in the map as a directory.
+//! Invariant: every ancestor of a key in the map, except the root, is in the map as a directory.
 
 use crate::digest::{mix, mix_bytes, mix_optional};
 use crate::key::{Key, Value, descendant_range};
@@ -12,11 +12,11 @@ use std::sync::Arc;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Node {
-    /// Absent in a directory.
+    /// `None` for a directory.
     pub(crate) value: Option<Value>,
     pub(crate) created: u64,
     pub(crate) modified: u64,
-    /// In milliseconds of cluster time. None if it hangs on a lease.
+    /// The expiry time in milliseconds of cluster time. `None` if the node is attached to a lease.
     pub(crate) deadline: Option<u64>,
     pub(crate) lease: Option<LeaseNumber>,
 }
@@ -26,7 +26,7 @@ impl Node {
         self.value.is_none()
     }
 
-    /// Whether it ends some time.
+    /// Whether the node has a TTL or lease.
     pub(crate) fn can_expire(&self) -> bool {
         self.deadline.is_some() || self.lease.is_some()
     }
@@ -38,26 +38,26 @@ impl Node {
             None => mix(hash, 0),
         };
         hash = mix_optional(mix(mix(hash, self.created), self.modified), self.deadline);
-        // Without a lease it is what members of early versions find.
+        // Without a lease, the hash matches the one that older versions compute.
         self.lease.map_or(hash, |lease| mix(hash, lease.get()))
     }
 }
 
-/// What is where a key points.
+/// The result of looking up a key.
 pub(crate) enum Lookup {
     Root,
     Found(Arc<Node>),
-    /// Nothing; the first so many bytes of the key are its first missing part.
+    /// The key does not exist; its first `first` bytes are the shortest missing prefix.
     Missing {
         first: usize,
     },
-    /// Nothing can be there, because the first so many bytes of the key name a file.
+    /// The key cannot exist, because its first `file` bytes are the key of a file.
     Blocked {
         file: usize,
     },
 }
 
-/// A clone is cheap and shares everything.
+/// The v2 node tree; clones are cheap and share all data.
 #[derive(Clone, Default)]
 pub(crate) struct Tree {
     nodes: Pages,
@@ -117,14 +117,14 @@ impl Tree {
         self.nodes.remove(key.as_bytes())
     }
 
-    /// Removes everything strictly below a key, and shows those nodes to `timed` that have a deadline or hang on a lease. Only they
-    /// cost a step each.
+    /// Removes all descendants of a key, calling `on_expiring` for each that has a TTL or lease. Only those
+    /// have a per-node cost.
     pub(crate) fn remove_descendants(&mut self, key: &Key, on_expiring: impl FnMut(&Key, &Node)) {
         let (from, to) = descendant_range(key.as_bytes());
         self.nodes.remove_between(&from, &to, on_expiring);
     }
 
-    /// Everything strictly below a key, in the order of bytes.
+    /// All descendants of a key, in byte order.
     pub(crate) fn descendants<'a>(
         &'a self,
         key: &[u8],
@@ -149,7 +149,7 @@ impl Tree {
         self.nodes.into_chunks()
     }
 
-    /// The nodes after a key, in the order of bytes.
+    /// The nodes after a key, in byte order.
     pub(crate) fn after<'a>(
         &'a self,
         key: &[u8],

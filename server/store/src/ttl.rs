@@ -1,4 +1,4 @@
-//! Which nodes have a deadline, soonest first.
+//! An index of the nodes that have a deadline, earliest first.
 
 use crate::key::Key;
 use imbl::OrdSet;
@@ -23,9 +23,9 @@ impl Deadlines {
         self.0.get_min().map(|(deadline, _)| *deadline)
     }
 
-    /// The first key whose deadline is before `now`; equal deadlines in the order of keys. Time is counted in whole
-    /// milliseconds, and both a lease's begin and `now` leave out the part of one that has gone by: in the
-    /// millisecond of its deadline a lease may not be over yet.
+    /// The first key whose deadline is strictly before `now`, with ties in key order. Both the TTL's start
+    /// and `now` are truncated to milliseconds, so a key may not have expired yet when `now` equals its
+    /// deadline.
     pub(crate) fn due(&self, now: u64) -> Option<Key> {
         let (deadline, key) = self.0.get_min()?;
         (*deadline < now).then(|| key.clone())

@@ -1,6 +1,6 @@
-//! The commands of etcd's v3 API. Its keys are a state of their own beside the v2 tree; the two share only users and roles.
+//! Commands of the etcd v3 API. The v3 keyspace is separate from the v2 tree; they share only users and roles.
 //!
-//! Rights are checked here, where a command is applied: a change of users never makes another client's request fail.
+//! Permissions are checked at apply time, so an unrelated auth change never fails another client's request.
 
 mod codec;
 mod snapshot;
@@ -17,56 +17,58 @@ use berth_mvcc::{Keyspace, TxnOutcome};
 use imbl::OrdSet;
 use std::sync::Arc;
 
-/// About what a condition or a write takes in memory beside its bytes.
+/// Approximate memory overhead of a compare or a write, excluding its data.
 const OPERATION_BYTES: usize = 256;
-/// About what a range takes in a transaction that writes: it keeps the parts of the map that the next write changes.
+/// Approximate memory cost of a range in a write transaction: it retains the parts of the map that the next
+/// write modifies.
 pub const RANGE_BYTES: usize = 4 << 10;
 
-/// A write of the v3 API, and who asks for it.
+/// A v3 write and its caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct V3Command {
-    /// Whose rights count.
+    /// The caller whose permissions are checked.
     pub caller: Caller,
-    /// What to do.
+    /// The operation to apply.
     pub write: V3Write,
 }
 
-/// What a command of the v3 API does.
+/// A v3 write operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum V3Write {
-    /// A transaction, or a lone put or delete.
+    /// A transaction, or a single put or delete.
     Txn(TxnRequest),
-    /// The same with limits on its [`berth_mvcc::Cost`]. They are in the log, so that all members decide alike.
+    /// A transaction with limits on its [`berth_mvcc::Cost`]. The limits are in the log entry, so that all
+    /// members reach the same result.
     LimitedTxn {
         /// The transaction.
         txn: TxnRequest,
-        /// The most steps.
+        /// The maximum cost in steps.
         max_steps: u64,
-        /// The size of the keyspace that the values which it keeps must not pass.
+        /// The keyspace size in bytes that must not be exceeded by values reused through `ignore_value`.
         quota: u64,
     },
-    /// Sets the key for tokens, unless there is one.
+    /// Sets the token signing key, unless one is already set.
     SetTokenKey(TokenKey),
-    /// Forgets the history before a revision.
+    /// Compacts the history before a revision.
     Compact(i64),
-    /// Makes a lease.
+    /// Grants a lease.
     Grant {
-        /// Its id.
+        /// The lease ID.
         id: i64,
-        /// Seconds to live.
+        /// The TTL in seconds.
         ttl: i64,
     },
-    /// Ends a lease.
+    /// Revokes a lease.
     Revoke(i64),
-    /// Ends leases whose time is over, each named by its id and its serial.
+    /// Revokes expired leases, each identified by ID and serial.
     Expire(Vec<(i64, u64)>),
-    /// The member with this id is about to be added, and gets no vote before a client promotes it.
+    /// Marks a member that is about to be added as a learner that only a client can promote.
     MarkManualLearner(u64),
     /// Changes users and roles.
     Users(UserChange),
 }
 
-/// The secret that tokens are signed with. Members replicate it, and no backup or snapshot for clients has it.
+/// The secret that signs auth tokens. It is replicated between members but excluded from backups and client snapshots.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct TokenKey(pub [u8; 32]);
 
@@ -76,16 +78,16 @@ impl std::fmt::Debug for TokenKey {
     }
 }
 
-/// What a command of the v3 API came to.
+/// The result of a v3 command.
 #[derive(Clone, Debug)]
 pub struct V3Applied {
-    /// The revision afterwards.
+    /// The revision after the command.
     pub revision: i64,
-    /// Why it was refused; else what a transaction did, or nothing for the other commands.
+    /// The error, or the outcome of a transaction; `Ok(None)` for other commands.
     pub outcome: Result<Option<TxnOutcome>, Error>,
 }
 
-/// What the state holds for v3 beside its part of users and roles.
+/// The store's v3 state, apart from users and roles.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct V3State {
     pub(crate) keyspace: Arc<Keyspace>,
@@ -111,7 +113,7 @@ impl V3Write {
         }
     }
 
-    /// The bytes of what can be large in it.
+    /// The encoded size of the transaction; 0 for other writes.
     pub fn bytes(&self) -> usize {
         self.txn().map_or(0, TxnRequest::encoded_len)
     }
@@ -134,7 +136,7 @@ impl V3Write {
         bytes
     }
 
-    /// Whether it may make the keyspace larger.
+    /// Whether the write may grow the keyspace.
     pub fn grows(&self) -> bool {
         matches!(self, V3Write::Grant { .. }) || self.txn().is_some_and(TxnRequest::puts)
     }
@@ -146,17 +148,17 @@ impl Store {
         &self.v3.keyspace
     }
 
-    /// Puts the keys and leases of another store in place of these. Only for a state that no log has entries for yet.
+    /// Replaces the v3 keys and leases. Only for a store that has no log entries yet.
     pub fn set_v3(&mut self, keyspace: Keyspace) {
         self.v3.keyspace = Arc::new(keyspace);
     }
 
-    /// Whether a member stays without a vote until a client promotes it.
+    /// Whether the member stays a learner until a client explicitly promotes it.
     pub fn needs_manual_promotion(&self, id: u64) -> bool {
         self.v3.manual_learners.contains(&id)
     }
 
-    /// Whether a command of v3 has left a trace. A state without is stored as members of earlier versions store it.
+    /// Whether there is any v3 state. Without it, snapshots use the format of older versions.
     pub(crate) fn has_v3(&self) -> bool {
         !self.v3.keyspace.is_untouched()
             || !self.v3.manual_learners.is_empty()

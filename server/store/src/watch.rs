@@ -1,4 +1,4 @@
-//! Who waits for which events: a registry and the rules of matching, no channels.
+//! The v2 watch registry and event matching rules. Delivery is up to the caller.
 
 use crate::apply::{Applied, Store};
 use crate::event::Event;
@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// The caller's name for a watch.
+/// A watch ID chosen by the caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WatchId(pub u64);
 
@@ -24,23 +24,24 @@ struct Watch {
     key: Key,
     recursive: bool,
     stream: bool,
-    /// Events below this index are passed over.
+    /// Events below this index are skipped.
     since: u64,
 }
 
-/// What became of a registration.
+/// The result of registering a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RegisterOutcome {
-    /// The history has what was asked for. A stream gets all of it and stays open; any other watch gets the first
-    /// event and is not open.
+    /// Matching events were found in the history. A streaming watch gets all of them and stays open; any
+    /// other gets the first and is closed.
     FromHistory(Vec<Arc<Event>>),
-    /// Open, nothing to tell yet.
+    /// The watch is open and has no events yet.
     Waiting,
-    /// Not open: the history does not reach back so far. See [`crate::StoreError::history_cleared`].
+    /// The watch is not open: the requested index is no longer in the history. See
+    /// [`crate::StoreError::history_cleared`].
     Cleared {
-        /// The oldest index that is known.
+        /// The oldest index in the history.
         oldest: u64,
-        /// The index that was asked for.
+        /// The requested index.
         requested: u64,
     },
 }
@@ -48,32 +49,32 @@ pub enum RegisterOutcome {
 /// An event for a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchNotification {
-    /// Whose.
+    /// The watch to notify.
     pub watch: WatchId,
-    /// What happened.
+    /// The event to deliver.
     pub event: Arc<Event>,
     /// The watch is closed with this event.
     pub last: bool,
 }
 
 impl Watches {
-    /// No watches.
+    /// Creates an empty registry.
     pub fn new() -> Watches {
         Watches::default()
     }
 
-    /// How many are open.
+    /// The number of open watches.
     pub fn len(&self) -> usize {
         self.by_id.len()
     }
 
-    /// Whether none is open.
+    /// Whether there are no open watches.
     pub fn is_empty(&self) -> bool {
         self.by_id.is_empty()
     }
 
-    /// Opens a watch on `key` for events with an index of at least `since` (0 and `None`: from now on), after a look into
-    /// the history. An open watch with the same id is replaced.
+    /// Checks the history, then opens a watch on `key` for events from index `since` on (0 or `None`: future
+    /// events only). Replaces an open watch with the same ID.
     pub fn register(
         &mut self,
         id: WatchId,
@@ -102,7 +103,7 @@ impl Watches {
         self.by_id.contains_key(&id)
     }
 
-    /// Closes a watch; says whether it was open.
+    /// Closes a watch; returns whether it was open.
     pub fn unregister(&mut self, id: WatchId) -> bool {
         let Some(watch) = self.by_id.remove(&id) else {
             return false;
@@ -116,7 +117,7 @@ impl Watches {
         true
     }
 
-    /// The notices that a command causes. Watches that are no streams are closed with their first.
+    /// Returns the notifications for an applied command. Non-streaming watches are closed by their first event.
     pub fn dispatch(&mut self, applied: &Applied) -> Vec<WatchNotification> {
         let mut notifications = Vec::new();
         if self.is_empty() {
@@ -138,8 +139,8 @@ impl Watches {
         notifications
     }
 
-    /// After the state was replaced by a later one (`seen` was the index before): what each open watch missed. Watches for
-    /// which nothing happened are not named.
+    /// After the state was replaced by a newer snapshot, returns what each open watch missed since
+    /// `previous_index`. Watches that missed nothing are omitted.
     pub fn catch_up(&mut self, previous_index: u64, store: &Store) -> Vec<(WatchId, RegisterOutcome)> {
         let mut outcomes = Vec::new();
         for id in self.by_id.keys().copied().collect::<Vec<_>>() {
@@ -186,8 +187,8 @@ impl Watches {
         }
     }
 
-    /// Which open watches want an event, in the order of their ids. `before` are the nodes before a removal of a
-    /// directory: watches on what existed below it are told too.
+    /// The open watches that match an event, ordered by ID. `before` is the tree before a directory removal:
+    /// watches on keys that existed in it are notified too.
     fn matches(&self, event: &Event, before: Option<&Tree>) -> BTreeSet<WatchId> {
         let mut matched = BTreeSet::new();
         if event.refresh {
@@ -216,7 +217,7 @@ impl Watches {
 }
 
 impl Watch {
-    /// Whether it is told of a change of its own key, or of one below it.
+    /// Whether the event is on the watched key or, for a recursive watch, on a non-hidden descendant.
     fn matches(&self, event: &Event) -> bool {
         let key = &event.node.key;
         !event.refresh
@@ -225,7 +226,7 @@ impl Watch {
                 || self.recursive && self.key.is_ancestor_of(key) && !is_hidden(&self.key, key))
     }
 
-    /// The same for the history, where it is not known any more what existed below a removed directory.
+    /// Like `matches`, for events from the history, where the contents of a removed directory are no longer known.
     fn matches_historical(&self, event: &Event) -> bool {
         self.matches(event)
             || event.index >= self.since
@@ -234,7 +235,7 @@ impl Watch {
     }
 }
 
-/// Whether a component of `key` after `watched`, which is above it, begins with an underscore.
+/// Whether any component of `key` below its ancestor `watched` starts with an underscore.
 fn is_hidden(watched: &Key, key: &Key) -> bool {
     let from = if watched.is_root() {
         0

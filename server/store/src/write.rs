@@ -1,4 +1,4 @@
-//! The writes that leave a node: set, create, create in order, update, compare-and-swap.
+//! Writing v2 keys: set, create, create in order, update and compare-and-swap.
 
 use crate::apply::{Applied, Store};
 use crate::command::{Condition, Put};
@@ -72,7 +72,7 @@ impl Store {
         Ok(self.change(Action::CompareAndSwap, put, old))
     }
 
-    /// A new value, a new deadline, the same creation.
+    /// Updates a node's value and deadline, keeping its `createdIndex`.
     fn change(&mut self, action: Action, put: &Put, old: Arc<Node>) -> Applied {
         let value = old
             .value
@@ -105,7 +105,7 @@ impl Store {
             prev: old.as_ref().map(|old| self.event_node(key, old)),
             refresh,
         };
-        // The answer to an update of a directory shows the new index; the directory itself keeps its old one.
+        // The response to a directory update shows the new index, but the directory keeps its old one.
         if let (Action::Update, true, Some(old)) = (action, node.is_dir(), &old) {
             node.modified = old.modified;
         }
@@ -127,7 +127,7 @@ impl Store {
         }
     }
 
-    /// Makes the directories from the first missing part of a key to its parent, with the index of this write.
+    /// Creates a key's missing parent directories, with the index of this write.
     fn create_parents(&mut self, key: &Key, first: usize) {
         let index = self.index + 1;
         let mut end = first;
@@ -144,7 +144,7 @@ impl Store {
         }
     }
 
-    /// The node to change or remove.
+    /// Looks up the node to update or delete; fails if it does not exist.
     pub(crate) fn existing(&self, key: &Key) -> Result<Arc<Node>, StoreError> {
         match self.tree.locate(key) {
             Lookup::Root => self.reject_root(),
@@ -154,7 +154,7 @@ impl Store {
         }
     }
 
-    /// Fails unless what is wanted is what there is; the cause names only what differs.
+    /// Checks `prevValue` and `prevIndex`; the error's cause lists only the mismatches.
     pub(crate) fn compare(
         &self,
         condition: &Condition,
@@ -188,7 +188,7 @@ impl Store {
     }
 }
 
-/// The beginning of a value, for an error. Many short requests can fail on one long value at once.
+/// Truncates a value for an error message, since many small requests can fail on one large value at once.
 fn excerpt(value: &[u8]) -> String {
     const MAX_BYTES: usize = 1 << 10;
     if value.len() <= MAX_BYTES {

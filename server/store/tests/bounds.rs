@@ -1,4 +1,4 @@
-//! What the tables cannot show: bounds, large states, jumps by a snapshot.
+//! Cases that the table tests cannot express: limits, large states and catching up by snapshot.
 
 #![allow(
     clippy::unwrap_used,
@@ -29,7 +29,7 @@ fn one_tick_expires_a_bounded_number_of_nodes() {
         let put = Put::file(key(&format!("/k{number}")), &b""[..]).with_ttl(1);
         store.apply(&Kind::Set(put).into()).unwrap();
     }
-    // In the millisecond of the deadline a lease may have some of its time left.
+    // A key has not yet expired in the millisecond of its deadline.
     let early = store.apply(&Command::tick(1000)).unwrap();
     assert_eq!((early.events.len(), early.more_due), (0, false));
     let first = store.apply(&Command::tick(1001)).unwrap();

@@ -1,4 +1,4 @@
-//! Bytes that nobody meant: paths against a slow reference, commands and snapshots that were changed on their way.
+//! Fuzz tests: paths against a slow reference implementation, and mutated commands and snapshots.
 
 #![allow(
     clippy::unwrap_used,
@@ -19,7 +19,7 @@ const PATH_TOKENS: &[&[u8]] = &[
     b"/", b"//", b"/.", b"/..", b"/../", b"/./", b"...", b"..", b".", b"/a/b/c", b"\0", b"\xff", b"a",
 ];
 
-/// A path's canonical form by rewriting one thing at a time until nothing is left to rewrite.
+/// Canonicalizes a path by applying one rewrite at a time until none applies.
 fn slow_clean(path: &[u8]) -> Vec<u8> {
     let mut text = [b"/", path, b"/"].concat();
     loop {
@@ -111,7 +111,8 @@ fn ttl_is_capped_and_deadlines_do_not_overflow() {
     }
 }
 
-/// A lease with a key on it, and one that is gone before the key on it is.
+/// A transaction that creates a lease with an attached key, and a second lease that is deleted while a key is
+/// still attached.
 fn transaction() -> Kind {
     let key = |path: &str| Key::parse(path).unwrap();
     let file = |path: &str, value: &str| Put::file(key(path), value.as_bytes());
@@ -252,11 +253,11 @@ fn mutated_commands_are_rejected_or_apply_consistently() {
     assert!(Command::decode(&long).is_err());
 }
 
-/// A small state with all that a snapshot can hold.
+/// A small state that exercises the snapshot's record types.
 fn small_state() -> Store {
     let mut store = Store::new();
     for command in commands().iter().take(15) {
-        // Some are refused, as is meant: they leave their mark in the counters.
+        // Some commands fail on purpose, to exercise the failure counters.
         let _ = store.apply(&Command {
             cluster_ms: 10,
             kind: command.kind.clone(),
@@ -269,7 +270,7 @@ fn snapshot_bytes(store: &Store) -> Vec<u8> {
     store.chunks().flat_map(|(_, chunk)| chunk).collect()
 }
 
-/// The state of a snapshot's bytes, handed over in chunks of a length.
+/// Restores a snapshot from its bytes, split into chunks of the given length.
 fn read_snapshot(bytes: &[u8], chunk: usize) -> Result<Store, SnapshotError> {
     let mut restorer = Restorer::new();
     for (number, part) in bytes.chunks(chunk).enumerate() {
@@ -302,7 +303,7 @@ fn mutated_snapshots_are_rejected() {
         let _naming = Naming { round, input: &input };
         let chunk = 1 + noise.below(CHUNK_BYTES);
         if let Ok(store) = read_snapshot(&input, chunk) {
-            assert!(known.contains(&input), "a snapshot that nobody wrote was taken");
+            assert!(known.contains(&input), "a mutated snapshot was accepted");
             assert_eq!(snapshot_bytes(&store), input);
             same += 1;
         }

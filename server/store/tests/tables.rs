@@ -1,4 +1,4 @@
-//! The API's semantics as tables: requests, each followed by its answer and by what the watchers hear.
+//! Table-driven tests of the v2 API: each request is followed by its response and the resulting watch events.
 
 #![allow(
     clippy::unwrap_used,
@@ -67,7 +67,7 @@ fn snapshots_and_counters() {
     check(include_str!("tables/snapshot.txt"));
 }
 
-/// Carries out the requests of a table (the lines that are not indented) and compares all that is answered.
+/// Runs a table's requests (the unindented lines) and compares all responses with the table.
 fn check(table: &str) {
     let mut world = World::default();
     let mut actual = String::new();
@@ -80,7 +80,7 @@ fn check(table: &str) {
             writeln!(actual, "    {response}").unwrap();
         }
     }
-    assert!(actual == table, "the answers are:\n{actual}");
+    assert!(actual == table, "actual responses:\n{actual}");
 }
 
 #[derive(Default)]
@@ -89,7 +89,7 @@ struct World {
     cluster_ms: u64,
     watches: Watches,
     names: Vec<String>,
-    /// What was written since `BEGIN`.
+    /// The transaction being built since `BEGIN`.
     open: Option<Transaction>,
 }
 
@@ -221,7 +221,7 @@ fn condition(options: &BTreeMap<&str, &str>) -> Condition {
     }
 }
 
-/// Which action a request is.
+/// Maps a request to its store operation.
 fn kind(verb: &str, path: &str, options: &BTreeMap<&str, &str>) -> Kind {
     let text = |name: &str| options.get(name).copied();
     let is = |name: &str| text(name) == Some("true");

@@ -1,4 +1,4 @@
-//! Commands and snapshots of v3: they come back from their bytes, and bytes that nobody meant do no harm.
+//! v3 commands and snapshots: encoding round trips and fuzzing.
 
 #![allow(
     clippy::unwrap_used,
@@ -74,7 +74,7 @@ fn user_changes() -> [UserChange; 15] {
     ]
 }
 
-/// One of every kind; none is refused.
+/// One command of each kind, all of which succeed.
 fn commands() -> Vec<Command> {
     let txn = TxnRequest {
         compare: vec![Compare {
@@ -156,7 +156,7 @@ fn restoring_a_snapshot_after_any_command_gives_the_same_state() {
     assert_eq!((restored.level(), restored.index()), (V3_LEVEL, 0));
     assert!(
         restored.v3().get(b"old").is_some(),
-        "the end of an earlier lease with its id does not count"
+        "expiry of an earlier lease with the same ID is ignored"
     );
     assert_eq!(
         apply(&mut restored, &command(Caller::Anonymous, put("a", 0))),
@@ -284,7 +284,7 @@ fn limits_in_an_entry_are_enforced_and_entries_without_limits_still_apply() {
         apply(&mut store, V3Write::SetTokenKey(TokenKey([byte; 32]))).unwrap();
     }
     for mut store in [restore(store.chunks()).unwrap(), store] {
-        // One copy of the value, so a store that such puts have filled can start.
+        // All versions share one copy of the value, so that a store filled by `ignore_value` puts can still restart.
         let values: Vec<_> = store
             .v3()
             .versions()

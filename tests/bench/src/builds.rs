@@ -1,5 +1,5 @@
-//! Builds of Dockerfiles by buildx, beside dockerd's BuildKit: steps that were done before, and one that does nothing; then a
-//! project of many services.
+//! Benchmarks buildx builds against dockerd's BuildKit: cached steps, a no-op step, then a Compose project
+//! with many services.
 
 use std::path::PathBuf;
 use std::time::Instant;
@@ -13,14 +13,14 @@ use crate::compose;
 use crate::containers::import;
 use crate::stats::{median, rounds, table};
 
-/// Measured rounds of each row, unless `BERTH_BENCH_ROUNDS` says otherwise.
+/// Measured rounds per row; `BERTH_BENCH_ROUNDS` overrides it.
 const ROUNDS: usize = 15;
 
-/// Ten steps behind `FROM`, one of each usual kind.
+/// A Dockerfile with ten steps after `FROM`, covering the common instructions.
 const CACHED_DOCKERFILE: &str = "FROM app\nENV A=1\nWORKDIR /app\nCOPY a ./\nRUN echo one > one\nCOPY b c ./\nRUN echo two > two\n\
                       LABEL a=b\nEXPOSE 80\nUSER 1000\nCMD [\"true\"]\n";
 
-/// What is measured, each in milliseconds.
+/// The labels of the measurements, all in milliseconds.
 const ROWS: [&str; 4] = [
     "ten cached steps, by docker's client with buildx",
     "`docker buildx version`, the client's own time",
@@ -32,13 +32,13 @@ struct BenchTarget {
     name: &'static str,
     client: Client,
     socket: PathBuf,
-    /// The folders of the builds.
+    /// The build context directories.
     cached: String,
     baseline: String,
     run: String,
 }
 
-/// A folder with a Dockerfile.
+/// Creates a build context directory with a Dockerfile.
 fn context_dir(scratch: &Scratch, name: &str, dockerfile: &str) -> anyhow::Result<String> {
     let folder = scratch.join(name);
     std::fs::create_dir_all(&folder)?;
@@ -117,7 +117,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
     let mut engine = Engine::start(&berth, &scratch, &[]);
     let ours = BenchTarget::new("berth", client.clone(), engine.socket(), &scratch)?;
     let measured = std::thread::scope(|scope| {
-        // dockerd takes its thread into a network of its own.
+        // Starting dockerd moves the calling thread into a new network namespace.
         let measuring = scope.spawn(|| {
             let dockerd = Dockerd::start(&scratch);
             let theirs = BenchTarget::new("docker", client.clone(), dockerd.socket(), &scratch)?;
@@ -127,7 +127,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
             dockerd.clear();
             measured
         });
-        measuring.join().expect("it does not panic")
+        measuring.join().expect("the benchmark thread does not panic")
     });
     engine.teardown();
     measured
@@ -138,7 +138,7 @@ fn measure(rounds: usize, targets: &[BenchTarget; 2]) -> anyhow::Result<()> {
     for round in 0..=rounds {
         for (target, samples) in targets.iter().zip(&mut samples) {
             let times = target.round()?;
-            // The first one does the steps.
+            // The first round only warms the build cache.
             if round > 0 {
                 samples.push(times);
             }

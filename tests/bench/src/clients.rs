@@ -1,4 +1,4 @@
-//! docker's client with buildx and Compose, the same for both sides.
+//! The Docker CLI with buildx and Compose, used against both Berth and dockerd.
 
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
@@ -8,10 +8,10 @@ use std::time::Instant;
 use anyhow::{Context, ensure};
 use berth_harness::{Scratch, reference_client_path};
 
-/// Where packages have the plugins.
+/// The directory where distribution packages install Docker CLI plugins.
 const PLUGIN_DIR: &str = "/usr/libexec/docker/cli-plugins";
 
-/// The client, with settings of its own.
+/// The Docker CLI, with a private configuration directory.
 #[derive(Clone)]
 pub(crate) struct Client {
     program: PathBuf,
@@ -32,7 +32,7 @@ impl Client {
         Ok(Self { program, config_dir })
     }
 
-    /// A command line for a daemon.
+    /// Builds a Docker CLI command for the daemon at `socket`.
     pub(crate) fn command(&self, socket: &Path, args: &[&str]) -> Command {
         let mut command = Command::new(&self.program);
         command
@@ -43,12 +43,12 @@ impl Client {
         command
     }
 
-    /// Runs a command line to its end; gives its milliseconds.
+    /// Runs a Docker CLI command and returns its duration in milliseconds.
     pub(crate) fn time(&self, socket: &Path, args: &[&str]) -> anyhow::Result<f64> {
         time(&mut self.command(socket, args))
     }
 
-    /// The version of the client or, with its name, of a plugin.
+    /// The version printed by the given Docker CLI or plugin command.
     pub(crate) fn version(&self, tokens: &[&str]) -> anyhow::Result<String> {
         let no_socket = Path::new("/nonexistent");
         let output = self.command(no_socket, tokens).output()?;
@@ -63,7 +63,7 @@ impl Client {
     }
 }
 
-/// Runs a command to its end; gives its milliseconds.
+/// Runs a command to completion and returns its duration in milliseconds.
 pub(crate) fn time(command: &mut Command) -> anyhow::Result<f64> {
     let started = Instant::now();
     let output = command.output().with_context(|| format!("{command:?}"))?;

@@ -1,5 +1,5 @@
-//! Three members of Berth beside three members of etcd on one machine: writes, quorum reads, and how long writes stop
-//! when a leader is killed.
+//! Compares three-member Berth and etcd clusters on one machine: writes, quorum reads, and write downtime
+//! after the leader is killed.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -12,20 +12,20 @@ use crate::stats::table;
 
 /// Members of each cluster.
 const MEMBERS: usize = 3;
-/// Connections of each measurement.
+/// The connection counts to measure.
 const CONNECTIONS: [u32; 2] = [64, 256];
-/// How often each leader is killed.
+/// How many times each cluster's leader is killed.
 pub(crate) const KILLS: usize = 50;
-/// The election timeout of both sides; it is the default of both.
+/// The default election timeout of both Berth and etcd.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long one write may take before the next member is asked.
+/// Timeout for one write before trying the next member.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long writes must have gone well before the next kill.
+/// How long writes must succeed continuously before the next kill.
 const STABLE_PERIOD: Duration = Duration::from_millis(500);
-/// When a cluster counts as dead.
+/// The downtime after which a cluster is considered dead.
 const MAX_DOWNTIME: Duration = Duration::from_secs(60);
 
-/// The requests that are measured: method, query, what they are called, whether the leader is asked.
+/// The requests to measure: method, query, label, and whether to send to the leader.
 const REQUESTS: [(&str, &str, &str, bool); 3] = [
     ("PUT", "", "PUT to the leader", true),
     ("PUT", "", "PUT to a follower", false),
@@ -77,7 +77,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Entries that were written to a member's log, and flushes of it.
+/// A member's counts of Raft log entries written and of log fsyncs.
 fn log_metrics(address: SocketAddr) -> anyhow::Result<(f64, f64)> {
     let page = request(address, "GET", "/metrics", &[], b"")?.text();
     let metric = |name: &str| {
@@ -91,7 +91,7 @@ fn log_metrics(address: SocketAddr) -> anyhow::Result<(f64, f64)> {
     ))
 }
 
-/// Kills the leader of each again and again while one client writes.
+/// Repeatedly kills each cluster's leader while one client writes, and reports the downtime.
 pub(crate) fn kills(kills: usize) -> anyhow::Result<()> {
     println!(
         "# kills, beside etcd {}: the leader of {MEMBERS} members is killed {kills} times; the time without an \
@@ -138,7 +138,7 @@ pub(crate) fn kills(kills: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Writes at a member, and tells whether that was acknowledged.
+/// Writes to a member and returns whether the write was acknowledged.
 type WriteFn = fn(SocketAddr) -> bool;
 
 fn write(address: SocketAddr) -> bool {
@@ -147,7 +147,7 @@ fn write(address: SocketAddr) -> bool {
         .is_ok_and(|response| response.status < 300)
 }
 
-/// Writes at one member until that went well for a while.
+/// Writes to one member until writes have succeeded for `STABLE_PERIOD`.
 pub(crate) fn wait_until_stable(write: WriteFn, clients: &[SocketAddr], at: usize) -> anyhow::Result<()> {
     let started = Instant::now();
     let mut since = Instant::now();
@@ -155,12 +155,15 @@ pub(crate) fn wait_until_stable(write: WriteFn, clients: &[SocketAddr], at: usiz
         if !write(clients[at]) {
             since = Instant::now();
         }
-        ensure!(started.elapsed() < MAX_DOWNTIME, "member {at} takes no writes");
+        ensure!(
+            started.elapsed() < MAX_DOWNTIME,
+            "member {at} does not accept writes"
+        );
     }
     Ok(())
 }
 
-/// The time from a kill to the first acknowledged write at one of the others.
+/// The time from killing the leader to the first write acknowledged by another member.
 pub(crate) fn measure_downtime(
     write: WriteFn,
     clients: &[SocketAddr],
@@ -174,7 +177,7 @@ pub(crate) fn measure_downtime(
         if write(clients[at]) {
             break;
         }
-        ensure!(killed.elapsed() < MAX_DOWNTIME, "no write is taken");
+        ensure!(killed.elapsed() < MAX_DOWNTIME, "no member accepts writes");
     }
     Ok(killed.elapsed())
 }

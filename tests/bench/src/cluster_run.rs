@@ -1,4 +1,5 @@
-//! What a cluster of hosts costs: a container on another host, the scheduler's decisions, and `ps` and idleness with 100 hosts.
+//! Benchmarks cluster overhead: running a container on another host, scheduler throughput, and `ps` latency
+//! and idle CPU with 100 hosts.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -13,13 +14,12 @@ use serde_json::{Value, json};
 use crate::containers::JSON;
 use crate::stats::{cpu_seconds, from_env, median, rounds, table};
 
-/// Longest wait for one answer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
-/// Hosts of the large cluster.
+/// The number of hosts in the large cluster.
 const HOSTS: u8 = 100;
-/// Requests that the scheduler places.
+/// The number of requests for the scheduler to place.
 const REQUESTS: usize = 10_000;
-/// Seconds of idleness that are measured: each host looks at its status at least once in them.
+/// Seconds of idle time to measure; long enough for every host to check its status at least once.
 const IDLE_SECONDS: u64 = 60;
 
 pub(crate) fn run() -> anyhow::Result<()> {
@@ -56,7 +56,7 @@ fn run_one(socket: &Path, variables: &[String]) -> anyhow::Result<(String, f64)>
         json!({ "Image": "app", "Cmd": ["sleep", "100000"], "StopSignal": "SIGKILL", "Env": variables });
     let started = Instant::now();
     let created = api_request(socket, "POST", "/containers/create", &body)?;
-    let id = created["Id"].as_str().context("an answer without an id")?;
+    let id = created["Id"].as_str().context("the response has no id")?;
     api_request(socket, "POST", &format!("/containers/{id}/start"), &Value::Null)?;
     Ok((id.to_owned(), started.elapsed().as_secs_f64() * 1e3))
 }
@@ -101,7 +101,7 @@ fn measure_runs(berth: &Berth) -> anyhow::Result<Vec<[String; 3]>> {
     Ok(cases.iter().zip(times).map(row).collect())
 }
 
-/// The scheduler alone, with a state in which each of its writes arrives.
+/// Measures the scheduler alone, applying its writes directly to an in-memory state.
 fn measure_scheduler() -> anyhow::Result<[String; 3]> {
     let mut state = State::default();
     let set = |state: &mut State, key: &str, value: &str| state.apply(key, Some(value), state.index + 1);
@@ -173,7 +173,7 @@ fn measure_scheduler() -> anyhow::Result<[String; 3]> {
     ])
 }
 
-/// The milliseconds of a `ps` that shows so many running containers.
+/// Times a `ps` in milliseconds, and checks that it lists `count` running containers.
 fn time_ps(socket: &Path, count: u8) -> anyhow::Result<f64> {
     let started = Instant::now();
     let rows = api_request(socket, "GET", "/containers/json", &Value::Null)?;
@@ -199,7 +199,7 @@ fn many_hosts(berth: &Berth, count: u8) -> anyhow::Result<Vec<[String; 3]>> {
         });
         response.is_ok_and(|response| response.json()["state"] == "StateLeader")
     };
-    // A gateway answers for a member, and the members are the oldest hosts.
+    // A gateway forwards this request to a member, but members are the oldest hosts and so are found first.
     let leader = (0..count).find(is_leader).context("no host leads the store")?;
     let processes = [leader, count - 1].map(|at| hosts.process(at).id());
     let before = processes.map(cpu_seconds);

@@ -1,4 +1,4 @@
-//! A project of ten services from a present image: `berth compose`, and docker's Compose on dockerd.
+//! Benchmarks a ten-service project with a local image: `berth compose` against Docker Compose on dockerd.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -10,10 +10,10 @@ use crate::stats::{median, table};
 
 const SERVICES: usize = 10;
 
-/// A command line for projects: the program and its first words.
+/// Builds a Compose command: the program and its leading arguments.
 type Compose<'a> = Box<dyn Fn() -> Command + 'a>;
 
-/// Brings the project up and down with each, the sockets being Berth's and dockerd's; both have the image `app`.
+/// Runs `up` and `down` with each Compose client. `sockets` are Berth's and dockerd's; both must have the image `app`.
 pub(crate) fn measure(
     scratch: &Scratch,
     rounds: usize,
@@ -55,7 +55,7 @@ pub(crate) fn measure(
             let run = |args: &[&str]| time(compose().args(args).current_dir(&project).stdin(Stdio::null()));
             let up = run(&["up", "-d"])?;
             run(&["down"])?;
-            // The first one warms everything up.
+            // The first round is a warm-up.
             if round > 0 {
                 samples.push(up);
             }

@@ -1,4 +1,4 @@
-//! Start of a container that does nothing: through the API beside dockerd, and beside the commands crun and runc.
+//! Benchmarks starting a no-op container: through the API against dockerd, and against the crun and runc commands.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -17,24 +17,24 @@ use crate::containers_many::ProcessMatcher;
 use crate::stats::{median, resident_mebibytes, table};
 use crate::{containers_flushes, containers_many, containers_throughput, stats};
 
-/// Measured rounds of each row, if no other number is wished for; the first of all is thrown away.
+/// The default number of measured rounds per row, after one warm-up round.
 const ROUNDS: usize = 50;
 
 pub(crate) fn rounds() -> usize {
     stats::rounds(ROUNDS)
 }
 
-/// The pause before each start when they are measured alone. One after the other, a start finds locks of the kernel taken
-/// and caches filled by the one before; on a host at work it does not.
+/// The pause before each start in the isolated measurement. Back-to-back starts see kernel locks held and
+/// caches warmed by the previous start, unlike on a real host.
 const PAUSE: Duration = Duration::from_millis(150);
 
-/// Room for all containers of all rounds: an address can be given away again only when the kernel has taken the network of an
-/// ended container away, which takes it longer than the next crowd.
+/// Large enough for all containers of all rounds: an address is reusable only after the kernel tears down the
+/// exited container's network, which outlasts the next burst.
 const SUBNET: &str = "10.212.0.0/16";
 
 pub(crate) const JSON: [(&str, &str); 1] = [("Content-Type", "application/json")];
 
-/// A daemon that is asked through the API, and how its containers are connected.
+/// A daemon under test, and the network mode of its containers.
 pub(crate) struct Daemon {
     pub(crate) socket: PathBuf,
     pub(crate) name: &'static str,
@@ -64,12 +64,12 @@ impl Daemon {
         Ok(serde_json::from_slice(&response.body).unwrap_or(Value::Null))
     }
 
-    /// The milliseconds of a start.
+    /// The duration of one container start, in milliseconds.
     pub(crate) fn start_time(&self) -> anyhow::Result<f64> {
         self.round().map(|times| times[1])
     }
 
-    /// create, start, wait and remove of `true`: milliseconds of each and of all.
+    /// Creates, starts, waits for and removes a `true` container. Returns the milliseconds of each step and the total.
     fn round(&self) -> anyhow::Result<[f64; 5]> {
         let mut times = [0.0; 5];
         let round_start = Instant::now();
@@ -97,7 +97,7 @@ impl Daemon {
     }
 }
 
-/// Runs the rounds of all daemons in turn, so that a drift of the machine meets all alike.
+/// Interleaves the daemons' rounds, so that drift in machine speed affects them equally.
 fn measure_interleaved(daemons: &[Daemon], pause: Duration) -> anyhow::Result<Vec<[f64; 5]>> {
     let mut samples: Vec<Vec<[f64; 5]>> = daemons.iter().map(|_| Vec::new()).collect();
     for round in 0..=rounds() {
@@ -115,8 +115,8 @@ fn measure_interleaved(daemons: &[Daemon], pause: Duration) -> anyhow::Result<Ve
         .collect())
 }
 
-/// dockerd on a scratch root and socket, with the test image. Its bridge and its firewall are in a network namespace
-/// of its own, which goes with it.
+/// Starts dockerd with a scratch root and socket, and imports the test image. Its bridge and firewall rules
+/// live in a private network namespace that disappears with it.
 fn dockerd(scratch: &Scratch, rootfs: &Path) -> anyhow::Result<(Process, PathBuf)> {
     let start = || {
         unshare(CloneFlags::CLONE_NEWNET)?;
@@ -124,7 +124,7 @@ fn dockerd(scratch: &Scratch, rootfs: &Path) -> anyhow::Result<(Process, PathBuf
         ensure!(up.success(), "the loopback interface does not come up");
         start_dockerd(scratch, rootfs)
     };
-    // Only this thread moves, and what it starts.
+    // Only the spawned thread and its child processes enter the new network namespace.
     std::thread::scope(|scope| scope.spawn(start).join().expect("it does not panic"))
 }
 
@@ -138,10 +138,10 @@ fn start_dockerd(scratch: &Scratch, rootfs: &Path) -> anyhow::Result<(Process, P
         .arg(format!("--host=unix://{}", socket.display()))
         .args(["--userland-proxy=false", "--log-level=error"]);
     let mut process = Process::start(&mut command, &scratch.join("dockerd.log"));
-    until("dockerd's answer", Duration::from_secs(60), || {
+    until("dockerd to respond", Duration::from_secs(60), || {
         assert!(
             process.exit_status().is_none(),
-            "dockerd ended:\n{}",
+            "dockerd exited:\n{}",
             process.output()
         );
         request_unix(&socket, "GET", "/_ping", &[], b"")
@@ -152,7 +152,7 @@ fn start_dockerd(scratch: &Scratch, rootfs: &Path) -> anyhow::Result<(Process, P
     Ok((process, socket))
 }
 
-/// Makes the image `app` of an archive.
+/// Imports a root file system archive as the image `app`.
 pub(crate) fn import(socket: &Path, rootfs: &Path) -> anyhow::Result<()> {
     let archive = std::fs::read(rootfs)?;
     let tar = [("Content-Type", "application/x-tar")];
@@ -167,7 +167,7 @@ pub(crate) fn import(socket: &Path, rootfs: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What is measured.
+/// Which benchmarks to run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Part {
     All,
@@ -240,7 +240,7 @@ fn measure_throughput(daemons: &[Daemon; 4], docker_process: u32) -> anyhow::Res
     containers_throughput::run([berth, docker], [bridged, docker_bridged], docker_process)
 }
 
-/// Prints the times of daemons and of whole commands.
+/// Prints the timings of the daemons and of the crun and runc commands.
 fn report(title: &str, daemons: &[Daemon], medians: &[[f64; 5]], commands: &[(String, f64)]) {
     let docker = |at: usize| medians.get(at).map_or(f64::NAN, |times| times[4]);
     let (plain, bridged) = (docker(1), docker(3));

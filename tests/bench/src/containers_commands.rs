@@ -1,4 +1,4 @@
-//! `crun run` and `runc run` with the settings that docker gives them, each a whole command.
+//! Times complete `crun run` and `runc run` commands with the OCI configuration that Docker generates.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -11,21 +11,21 @@ use serde_json::{Value, json};
 use crate::containers::{Daemon, rounds};
 use crate::stats::median;
 
-/// The hidden word with which the benchmark times commands in a mount namespace of its own.
+/// The hidden subcommand that times commands inside a private mount namespace.
 pub(crate) const TIME_SUBCOMMAND: &str = "__time";
 
-/// Where dockerd's containerd keeps what it hands to the runtime, below the place of its run files.
+/// The directory of containerd's OCI bundles, under dockerd's exec root.
 const BUNDLE_DIR: &str = "docker-run/containerd/daemon/io.containerd.runtime.v2.task/moby";
 
-/// A root file system and a configuration for commands that take both.
+/// An OCI bundle: a root file system and `config.json`.
 pub(crate) struct Bundle {
     path: PathBuf,
     state: PathBuf,
 }
 
 impl Bundle {
-    /// With docker's own settings for a container without a network: rights, system call filter, limits and all. What only
-    /// docker itself can provide is left out.
+    /// Creates a bundle with Docker's configuration for a container without a network: capabilities, seccomp
+    /// filter, limits and so on. Hooks and bind mounts, which need Docker, are removed.
     pub(crate) fn new(scratch: &Scratch, rootfs: &Path, docker: &Daemon) -> anyhow::Result<Bundle> {
         let path = scratch.join("bundle");
         let root = path.join("rootfs");
@@ -56,9 +56,9 @@ impl Bundle {
 
     /// The median time of each command in milliseconds, with a pause before each run.
     pub(crate) fn time(&self, pause: Duration) -> anyhow::Result<Vec<(String, f64)>> {
-        // crun refuses a hybrid cgroup layout: the version 2 mount goes away in a mount namespace of this measurement.
+        // crun rejects a hybrid cgroup layout, so unmount cgroup v2 in a private mount namespace.
         let script = "umount /sys/fs/cgroup/unified 2>/dev/null; exec \"$@\"";
-        // The programs are found where this one looks for them.
+        // Make the child find crun and runc in the same location as this process does.
         let inside = reference_command(std::env::current_exe()?);
         let output = Command::new("unshare")
             .args(["--mount", "sh", "-c", script, "sh"])
@@ -75,7 +75,7 @@ impl Bundle {
             String::from_utf8_lossy(&output.stdout)
         );
         let medians: Value = serde_json::from_slice(&output.stdout)?;
-        let rows = medians.as_object().context("no figures")?.iter();
+        let rows = medians.as_object().context("no timings")?.iter();
         Ok(rows
             .map(|(name, value)| {
                 let command = format!("{name} {} run", reference_version(name));

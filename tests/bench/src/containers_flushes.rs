@@ -1,4 +1,5 @@
-//! What it costs that an answered create is on the disk: beside one flush of that disk, alone and with many at once.
+//! Measures the cost of making a create durable before responding, sequentially and concurrently, compared
+//! with one disk flush.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
@@ -10,12 +11,11 @@ use anyhow::Context;
 use crate::containers::{Daemon, rounds};
 use crate::stats::{median, table};
 
-/// Containers that are made at once.
 const CONCURRENT_CREATES: usize = 50;
-/// Bytes of a record of a container, about.
+/// The approximate size of a container record.
 const RECORD_BYTES: usize = 5 * 1024;
 
-/// Milliseconds of one write and flush each, to a file whose room is there.
+/// The median milliseconds for one write and `fdatasync` to a preallocated file.
 fn flush(directory: &Path) -> anyhow::Result<f64> {
     let path = directory.join("flushed");
     let file = File::create(&path)?;
@@ -33,7 +33,7 @@ fn flush(directory: &Path) -> anyhow::Result<f64> {
     Ok(median(times))
 }
 
-/// Makes a container that is never started; its id and the milliseconds.
+/// Creates a container without starting it. Returns its id and the milliseconds taken.
 fn create(daemon: &Daemon) -> anyhow::Result<(String, f64)> {
     let body = r#"{"Image":"app","Cmd":["true"]}"#;
     let started = Instant::now();
@@ -42,7 +42,7 @@ fn create(daemon: &Daemon) -> anyhow::Result<(String, f64)> {
     Ok((created["Id"].as_str().context("no id")?.to_owned(), time))
 }
 
-/// Milliseconds of a create by itself, and of each of many at once.
+/// Milliseconds per create, sequential and concurrent.
 fn measure_creates(daemon: &Daemon) -> anyhow::Result<[f64; 2]> {
     let sequential = (0..rounds())
         .map(|_| create(daemon))
@@ -67,7 +67,7 @@ fn measure_creates(daemon: &Daemon) -> anyhow::Result<[f64; 2]> {
     ])
 }
 
-/// Measures both daemons, whose data are on the disk of `folder`.
+/// Measures both daemons, whose data must be on the same disk as `directory`.
 pub(crate) fn run(daemons: [&Daemon; 2], directory: &Path) -> anyhow::Result<()> {
     let flush = flush(directory)?;
     let mut rows = Vec::new();

@@ -1,4 +1,4 @@
-//! Many containers: at once, in memory, and processes that are added to one that runs.
+//! Benchmarks with many containers: concurrent starts, memory per container, and exec.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -10,19 +10,19 @@ use serde_json::Value;
 use crate::containers::{Daemon, JSON, rounds};
 use crate::stats::{median, table};
 
-/// Containers at once.
+/// Containers started concurrently in one burst.
 const BURST_SIZE: usize = 100;
-/// Measured rounds of them with Berth; with docker, which takes seconds a round, it is one.
+/// Measured bursts for Berth. Docker gets only one, because each takes it seconds.
 const BURST_ROUNDS: usize = 5;
-/// Containers that run while memory is read.
+/// The number of containers running during the memory measurement.
 const IDLE_CONTAINERS: usize = 50;
-/// Looks for the end of a process that has closed its output.
+/// Maximum polls for an exec process to exit after it has closed its output.
 const MAX_EXIT_POLLS: u32 = 10_000;
-/// Longest wait for one answer when all are at once.
+/// The timeout for one request during a burst.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl Daemon {
-    /// The same as [`Daemon::ask`] with more patience.
+    /// Like [`Daemon::request`], with a longer timeout.
     pub(crate) fn slow_request(
         &self,
         method: &str,
@@ -48,7 +48,7 @@ impl Daemon {
         Ok(serde_json::from_slice(&response.body).unwrap_or(Value::Null))
     }
 
-    /// Makes and starts a container; its id.
+    /// Creates and starts a container, and returns its id.
     pub(crate) fn start(&self, command: &[&str], extra_host_config: &str) -> anyhow::Result<String> {
         let command = serde_json::to_string(command)?;
         let body = format!(
@@ -67,7 +67,7 @@ impl Daemon {
             .map(drop)
     }
 
-    /// Milliseconds from the first request until the last of [`BURST_SIZE`] containers has ended.
+    /// Milliseconds from the first request until all [`BURST_SIZE`] containers have exited.
     fn time_burst(&self) -> anyhow::Result<f64> {
         let job = || -> anyhow::Result<String> {
             let id = self.start(&["true"], "")?;
@@ -86,13 +86,13 @@ impl Daemon {
         Ok(time.as_secs_f64() * 1e3)
     }
 
-    /// Milliseconds to add `true` to a container: create, start, and wait for its end.
+    /// Milliseconds to exec `true` in a container: create, start, and wait for the exit.
     fn exec(&self, id: &str) -> anyhow::Result<f64> {
         let started = Instant::now();
         let body = r#"{"Cmd":["true"],"AttachStdout":true}"#;
         let created = self.slow_request("POST", &format!("/v1.41/containers/{id}/exec"), body, 201)?;
         let exec = created["Id"].as_str().context("no id")?.to_owned();
-        // The answer ends with the process, of whose end docker may hear a little later.
+        // The response ends when the process exits, but Docker may record the exit slightly later.
         self.slow_request("POST", &format!("/v1.41/exec/{exec}/start"), "{}", 200)?;
         for _ in 0..MAX_EXIT_POLLS {
             let inspected = self.slow_request("GET", &format!("/v1.41/exec/{exec}/json"), "", 200)?;
@@ -101,11 +101,11 @@ impl Daemon {
                 return Ok(started.elapsed().as_secs_f64() * 1e3);
             }
         }
-        bail!("{}: a process that was added does not end", self.name)
+        bail!("{}: the exec process did not exit", self.name)
     }
 }
 
-/// Proportional memory of processes, in KiB.
+/// The total proportional set size (PSS) of the processes, in KiB.
 fn total_pss_kib(processes: &[u32]) -> f64 {
     let pss_of = |process: &u32| -> Option<f64> {
         let text = std::fs::read_to_string(format!("/proc/{process}/smaps_rollup")).ok()?;
@@ -115,7 +115,7 @@ fn total_pss_kib(processes: &[u32]) -> f64 {
     processes.iter().filter_map(pss_of).sum()
 }
 
-/// The processes of a daemon: those that name its directory, and a keeper that it started.
+/// A daemon's processes: itself, its keeper, and any with its directory in their command line.
 fn processes(directory: &str, daemon: u32) -> Vec<u32> {
     let mut pids = Vec::new();
     for entry in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
@@ -134,7 +134,7 @@ fn processes(directory: &str, daemon: u32) -> Vec<u32> {
     pids
 }
 
-/// KiB for each running container beyond its own process.
+/// The memory overhead per running container in KiB, excluding the container's own process.
 fn memory_per_container(daemon: &Daemon, directory: &Path, process: u32) -> anyhow::Result<f64> {
     let directory = directory.to_string_lossy();
     let before = total_pss_kib(&processes(&directory, process));
@@ -148,15 +148,15 @@ fn memory_per_container(daemon: &Daemon, directory: &Path, process: u32) -> anyh
     Ok((after - before) / IDLE_CONTAINERS as f64)
 }
 
-/// What tells a daemon's processes from others: a path in their arguments, and the daemon itself.
+/// Identifies a daemon's processes: a path in their arguments, and the daemon's pid.
 pub(crate) struct ProcessMatcher {
     pub(crate) path: PathBuf,
     pub(crate) process: u32,
 }
 
-/// Measures each daemon and prints a table; the second is docker; the third and the fourth are the same with a network.
+/// Measures each daemon and prints a table. The order is Berth, Docker, then both again with a network.
 pub(crate) fn run(daemons: &[Daemon], matchers: &[ProcessMatcher]) -> anyhow::Result<()> {
-    // Before the crowds, after which a daemon has more memory than it needs.
+    // Measure memory before the bursts, which leave a daemon with excess memory.
     let mut overhead = Vec::new();
     for (daemon, matcher) in daemons.iter().zip(matchers) {
         overhead.push(memory_per_container(daemon, &matcher.path, matcher.process)?);

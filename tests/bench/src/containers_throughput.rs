@@ -1,4 +1,4 @@
-//! Bytes: out of containers into their logs and back, and through published ports.
+//! Throughput benchmarks: writing and reading container logs, and published ports.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -11,26 +11,26 @@ use nix::sched::{CloneFlags, setns};
 use crate::containers::Daemon;
 use crate::stats::{median, table};
 
-/// Bytes that a container writes.
+/// Bytes that the container writes to its log.
 const LOG_BYTES: usize = 32 << 20;
-/// A line of what it writes, without its end.
+/// The log line that the container repeats, without the newline.
 const LOG_LINE: &str =
     "a line of a log as programs write them: time, level, place, and what has happened to it";
-/// Bytes through a port.
+/// Bytes sent through the published port.
 const PORT_BYTES: usize = 1 << 30;
-/// Times that they are sent for each daemon, in turn: where the kernel puts the two ends decides much of one time.
+/// Interleaved transfers per daemon. A single result depends heavily on where the kernel schedules the two endpoints.
 const PORT_ROUNDS: usize = 9;
-/// What a program hands to the kernel at a time.
+/// Bytes per read or write call.
 const CHUNK_BYTES: usize = 256 << 10;
-/// Longest wait for any of it.
+/// Timeout for any step of these benchmarks.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-#[allow(clippy::cast_precision_loss, reason = "a figure to print")]
+#[allow(clippy::cast_precision_loss, reason = "only printed")]
 fn megabytes_per_second(bytes: usize, time: Duration) -> f64 {
     bytes as f64 / 1e6 / time.as_secs_f64()
 }
 
-/// MB/s of a container that writes as fast as it can, and of reading all of it back.
+/// Log throughput in MB/s: a container writing at full speed, and reading the whole log back.
 fn logs(daemon: &Daemon) -> anyhow::Result<[f64; 2]> {
     let script = format!("busybox yes '{LOG_LINE}' | head -c {LOG_BYTES}");
     let started = Instant::now();
@@ -41,13 +41,13 @@ fn logs(daemon: &Daemon) -> anyhow::Result<[f64; 2]> {
     let target = format!("/v1.41/containers/{id}/logs?stdout=1");
     let response = request_unix_within(&daemon.socket, "GET", &target, &[], b"", TIMEOUT)?;
     let read = started.elapsed();
-    // Each piece has a header of 8 bytes that ends in its length.
+    // Each frame has an 8-byte header whose last four bytes are the payload length.
     let (mut rest, mut logged) = (response.body.as_slice(), 0);
     while let Some((header, body)) = rest.split_at_checked(8) {
         let length = u32::from_be_bytes([header[4], header[5], header[6], header[7]]);
         let length = usize::try_from(length)?;
         logged += length;
-        rest = body.get(length..).context("a piece of the log is cut")?;
+        rest = body.get(length..).context("a log frame is truncated")?;
     }
     ensure!(
         logged == LOG_BYTES,
@@ -61,8 +61,8 @@ fn logs(daemon: &Daemon) -> anyhow::Result<[f64; 2]> {
     ])
 }
 
-/// MB/s from inside of a container to a client at its published port. Both ends are this program's, so that the way
-/// between them is what is measured.
+/// Throughput in MB/s from a container to a client of its published port. This program runs both endpoints,
+/// so only the network path is measured.
 fn port(daemon: &Daemon) -> anyhow::Result<f64> {
     let binding = r#","PortBindings":{"80/tcp":[{"HostIp":"127.0.0.1","HostPort":"0"}]}"#;
     let id = daemon.start(&["sleep", "1000"], binding)?;
@@ -72,7 +72,7 @@ fn port(daemon: &Daemon) -> anyhow::Result<f64> {
     let netns_path = format!("/proc/{}/ns/net", inspected["State"]["Pid"]);
     let (ready, listening) = std::sync::mpsc::channel();
     let server = std::thread::spawn(move || -> anyhow::Result<()> {
-        // Only this thread moves.
+        // Only this thread enters the container's network namespace.
         setns(std::fs::File::open(netns_path)?, CloneFlags::CLONE_NEWNET)?;
         let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 80))?;
         ready.send(())?;
@@ -83,7 +83,7 @@ fn port(daemon: &Daemon) -> anyhow::Result<f64> {
         }
         Ok(())
     });
-    // Without a server its own error says more.
+    // If the server did not start, report its own error, which is more specific.
     if listening.recv_timeout(TIMEOUT).is_err() {
         server.join().expect("it does not panic")?;
         anyhow::bail!("no server inside of the container");
@@ -101,14 +101,14 @@ fn port(daemon: &Daemon) -> anyhow::Result<f64> {
     server.join().expect("it does not panic")?;
     ensure!(
         received == PORT_BYTES,
-        "{}: {received} of {PORT_BYTES} bytes came",
+        "{}: {received} of {PORT_BYTES} bytes received",
         daemon.name
     );
     daemon.remove(&id)?;
     Ok(megabytes_per_second(PORT_BYTES, time))
 }
 
-/// The same of a daemon whose bridge is in the network namespace of this process.
+/// Measures port throughput for a daemon whose bridge is in the network namespace of `process`.
 fn port_in_namespace(daemon: &Daemon, process: u32) -> anyhow::Result<f64> {
     let measure = || {
         setns(
@@ -117,11 +117,11 @@ fn port_in_namespace(daemon: &Daemon, process: u32) -> anyhow::Result<f64> {
         )?;
         port(daemon)
     };
-    // Only this thread moves.
+    // Only the spawned thread enters the daemon's network namespace.
     std::thread::scope(|scope| scope.spawn(measure).join().expect("it does not panic"))
 }
 
-/// Measures the logs of Berth and docker, and ports of the same with a bridge; `docker` is the process of that daemon.
+/// Measures log and published-port throughput for Berth and Docker. `docker` is dockerd's pid.
 pub(crate) fn run(plain: [&Daemon; 2], bridged: [&Daemon; 2], docker: u32) -> anyhow::Result<()> {
     let [ours, theirs] = [logs(plain[0])?, logs(plain[1])?];
     let mut ports = [Vec::new(), Vec::new()];

@@ -1,4 +1,5 @@
-//! Discovery: from the start of a container until it is found, look-ups among many names, and DNS beside dnsmasq and unbound.
+//! Service discovery benchmarks: time from container start to DNS visibility, lookups among many names, and
+//! DNS throughput against dnsmasq and unbound.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -15,18 +16,18 @@ use crate::dns_load::{ReferenceServer, load, question, resolves, socket};
 use crate::registered;
 use crate::stats::{rounds, table};
 
-/// Containers that are started and stopped.
+/// The number of containers started and stopped.
 const ROUNDS: usize = 200;
-/// How often each leader is killed.
+/// How many times each cluster's leader is killed.
 const KILLS: usize = 20;
-/// Registered names.
+/// The number of registered names.
 const NAMES: u16 = 10_000;
-/// Look-ups at each member, each way.
+/// Lookups per member and protocol.
 const LOOKUPS: usize = 10_000;
 const MEMBERS: usize = 3;
-/// Between two looks whether a name is there: the container's start needs the processors, too.
+/// The DNS poll interval, which leaves CPU time for the container's start.
 const POLL_INTERVAL: Duration = Duration::from_micros(200);
-/// When a name counts as lost.
+/// How long to wait for a name before failing.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) fn run() -> anyhow::Result<()> {
@@ -37,7 +38,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
     cluster::kills(rounds(KILLS))
 }
 
-/// Where a store answers by DNS, as its log says.
+/// Reads the DNS listen address from a server's log.
 fn dns_address(log: impl Fn() -> String) -> SocketAddr {
     until("the address of the DNS server", TIMEOUT, || {
         let log = log();
@@ -45,7 +46,7 @@ fn dns_address(log: impl Fn() -> String) -> SocketAddr {
     })
 }
 
-/// The value below which a share of the times lies, in milliseconds.
+/// The given percentile of the durations, in milliseconds.
 fn quantile(times: &mut [Duration], percent: usize) -> f64 {
     times.sort_unstable();
     let at = (times.len() * percent / 100).min(times.len() - 1);
@@ -64,7 +65,7 @@ fn container_request(engine: &Path, method: &str, target: &str, body: &str) -> a
     Ok(serde_json::from_slice(&response.body).unwrap_or_default())
 }
 
-/// The time from a request until DNS knows a name, or knows it no more.
+/// The time from a request until a name starts or stops resolving in DNS.
 fn time_until_dns_update(
     should_resolve: bool,
     (server, name): (SocketAddr, &str),
@@ -74,9 +75,12 @@ fn time_until_dns_update(
     std::thread::scope(|scope| {
         let started = Instant::now();
         let request = scope.spawn(request);
-        // A server that knows nothing yet says so by an error.
+        // The server returns an error until it has loaded its names.
         while resolves(&socket, &question).ok() != Some(should_resolve) {
-            ensure!(started.elapsed() < TIMEOUT, "{name} is not as it should be");
+            ensure!(
+                started.elapsed() < TIMEOUT,
+                "{name} did not reach the expected DNS state"
+            );
             std::thread::park_timeout(POLL_INTERVAL);
         }
         let time = started.elapsed();
@@ -87,7 +91,7 @@ fn time_until_dns_update(
     })
 }
 
-/// The time from a request to start a container until the answer. It is removed then.
+/// Measures the latency of a container start request, then removes the container.
 fn start_latency(engine: &Path, name: &str, body: &str) -> anyhow::Result<Duration> {
     container_request(engine, "POST", &format!("create?name={name}"), body)?;
     let started = Instant::now();
@@ -119,10 +123,10 @@ fn containers(berth: &Berth) -> anyhow::Result<()> {
             time_until_dns_update(false, (dns, &name), stop)?,
         );
         container_request(&path, "DELETE", &name, "")?;
-        // The answer to a start waits for the key, if there is to be one.
+        // The start response waits for the registration key, if the container gets one.
         let with_port = start_latency(&path, &name, body)?;
         let without_port = start_latency(&path, &name, without_ports)?;
-        // The first one warms everything up.
+        // The first round is a warm-up.
         if round > 0 {
             until_resolves.push(times.0);
             until_removed.push(times.1);
@@ -153,7 +157,7 @@ fn containers(berth: &Berth) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Look-ups of one client after the other at three members, then as many DNS questions as they answer.
+/// Measures sequential lookup latency on three members, then maximum DNS throughput.
 fn names(berth: &Berth) -> anyhow::Result<()> {
     let scratch = Scratch::new();
     let names: Vec<(String, Ipv4Addr)> = (0..NAMES)
@@ -195,7 +199,7 @@ fn names(berth: &Berth) -> anyhow::Result<()> {
     compare_dns_servers(&scratch, &names, &questions, (servers[0], cluster.pids()[0]))
 }
 
-/// As many questions as are answered, by each server in turn, twice; the better run of each counts.
+/// Measures each DNS server's maximum throughput twice, and reports the better run.
 fn compare_dns_servers(
     scratch: &Scratch,
     names: &[(String, Ipv4Addr)],
@@ -236,7 +240,7 @@ fn compare_dns_servers(
     Ok(())
 }
 
-/// A connection to a member that is kept from one request to the next.
+/// A keep-alive HTTP connection to a member.
 struct Connection(BufReader<TcpStream>);
 
 impl Connection {
@@ -253,7 +257,7 @@ impl Connection {
         let (mut line, mut length, mut first) = (String::new(), None, true);
         while first || line.trim_end() != "" {
             line.clear();
-            ensure!(self.0.read_line(&mut line)? > 0, "{target}: no answer");
+            ensure!(self.0.read_line(&mut line)? > 0, "{target}: no response");
             ensure!(!first || line.contains(" 200 "), "{target}: {line}");
             first = false;
             let header = line.to_ascii_lowercase();
@@ -261,7 +265,7 @@ impl Connection {
                 length = Some(value.trim().parse()?);
             }
         }
-        let mut body = vec![0; length.context("an answer without a length")?];
+        let mut body = vec![0; length.context("the response has no content length")?];
         self.0.read_exact(&mut body)?;
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! A load of DNS questions, bounded in number and time, and the servers of others that get the same.
+//! A DNS load generator, limited in query count and time, and the third-party servers used for comparison.
 
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
@@ -11,24 +11,23 @@ use berth_harness::{Process, Scratch, free_port, until};
 
 use crate::stats::cpu_seconds;
 
-/// Who asks at the same time, each from a port of its own: servers share their work out by port.
+/// Concurrent clients, each with its own source port, because servers distribute work by port.
 const CLIENTS: usize = 8;
-/// Questions of each that wait for their answer.
+/// Maximum outstanding queries per client.
 const WINDOW: usize = 16;
-/// A load ends after so many questions of each asker, or after this time.
+/// A run stops after this many queries per client, or after the maximum duration.
 const MAX_QUERIES: usize = 250_000;
 const MAX_DURATION: Duration = Duration::from_secs(5);
-/// After this time without an answer what was asked counts as lost.
+/// Outstanding queries count as lost after this long without a response.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(200);
-/// The longest start of a server with all names.
+/// Timeout for a server to start and load all names.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// NXDOMAIN.
 const NXDOMAIN: u8 = 3;
 
-/// The bytes of a question for the address of `NAME.berth`.
+/// Encodes a DNS query for the A record of `NAME.berth`.
 pub(crate) fn question(name: &str) -> Vec<u8> {
-    // Number, recursion wished, one question.
+    // Header: id, recursion desired, one question.
     let mut bytes = vec![0, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     for label in [name, "berth"] {
         bytes.extend(u8::try_from(label.len()));
@@ -38,9 +37,9 @@ pub(crate) fn question(name: &str) -> Vec<u8> {
     bytes
 }
 
-/// Whether an answer has an address; an error if it says anything but yes or no.
+/// Whether a DNS response has an address. Fails on any code other than NOERROR or NXDOMAIN.
 fn has_address(response: &[u8]) -> anyhow::Result<bool> {
-    let (flags, count) = (response.get(3).context("no answer")?, response.get(7));
+    let (flags, count) = (response.get(3).context("truncated response")?, response.get(7));
     match flags & 15 {
         0 => Ok(count.is_some_and(|count| *count > 0)),
         NXDOMAIN => Ok(false),
@@ -48,7 +47,7 @@ fn has_address(response: &[u8]) -> anyhow::Result<bool> {
     }
 }
 
-/// A socket that asks one server.
+/// A UDP socket connected to one DNS server.
 pub(crate) fn socket(server: SocketAddr) -> anyhow::Result<UdpSocket> {
     let socket = UdpSocket::bind("127.0.0.1:0")?;
     socket.connect(server)?;
@@ -56,7 +55,7 @@ pub(crate) fn socket(server: SocketAddr) -> anyhow::Result<UdpSocket> {
     Ok(socket)
 }
 
-/// Asks once; whether there is such a name.
+/// Sends one query and returns whether the name resolves.
 pub(crate) fn resolves(socket: &UdpSocket, question: &[u8]) -> anyhow::Result<bool> {
     let mut response = [0; 512];
     socket.send(question)?;
@@ -64,14 +63,14 @@ pub(crate) fn resolves(socket: &UdpSocket, question: &[u8]) -> anyhow::Result<bo
     has_address(&response[..length])
 }
 
-/// What a load gave.
+/// The result of a DNS load run.
 pub(crate) struct DnsLoadResult {
     pub(crate) per_second: f64,
     pub(crate) cpu_per_ten_thousand: f64,
     pub(crate) lost: usize,
 }
 
-/// Asks for all of the names in turn, from several ports at the same time.
+/// Queries all names round-robin, from several source ports concurrently.
 pub(crate) fn load(server: SocketAddr, process: u32, questions: &[Vec<u8>]) -> anyhow::Result<DnsLoadResult> {
     let (started, used) = (Instant::now(), cpu_seconds(process));
     let all = std::thread::scope(|scope| {
@@ -82,12 +81,16 @@ pub(crate) fn load(server: SocketAddr, process: u32, questions: &[Vec<u8>]) -> a
             .collect();
         clients
             .into_iter()
-            .map(|client| client.join().map_err(|_| anyhow::anyhow!("an asker failed"))?)
+            .map(|client| {
+                client
+                    .join()
+                    .map_err(|_| anyhow::anyhow!("a client thread panicked"))?
+            })
             .collect::<anyhow::Result<Vec<(f64, usize)>>>()
     })?;
     let (time, used) = (started.elapsed().as_secs_f64(), cpu_seconds(process) - used);
     let responses: f64 = all.iter().map(|(responses, _)| responses).sum();
-    ensure!(responses > 0.0, "{server} answered nothing");
+    ensure!(responses > 0.0, "{server} sent no responses");
     Ok(DnsLoadResult {
         per_second: responses / time,
         cpu_per_ten_thousand: used / responses * 1e4,
@@ -95,7 +98,7 @@ pub(crate) fn load(server: SocketAddr, process: u32, questions: &[Vec<u8>]) -> a
     })
 }
 
-/// One asker: how many answers came, and how many did not.
+/// Runs one client. Returns the number of responses and of lost queries.
 fn run_client(server: SocketAddr, questions: &[Vec<u8>], from: usize) -> anyhow::Result<(f64, usize)> {
     let socket = socket(server)?;
     let mut next = questions.iter().cycle().skip(from).take(MAX_QUERIES);
@@ -124,7 +127,7 @@ fn run_client(server: SocketAddr, questions: &[Vec<u8>], from: usize) -> anyhow:
     Ok((responses, lost))
 }
 
-/// A DNS server of others.
+/// A third-party DNS server.
 pub(crate) struct ReferenceServer {
     pub(crate) name: &'static str,
     pub(crate) address: SocketAddr,
@@ -132,7 +135,7 @@ pub(crate) struct ReferenceServer {
 }
 
 impl ReferenceServer {
-    /// Debian's dnsmasq, with the names as a file of hosts.
+    /// Starts Debian's dnsmasq, with the names in a hosts file.
     pub(crate) fn dnsmasq(
         scratch: &Scratch,
         names: &[(String, Ipv4Addr)],
@@ -160,7 +163,7 @@ impl ReferenceServer {
         ReferenceServer::start("dnsmasq", &mut command, port, scratch.path(), names)
     }
 
-    /// Debian's unbound with a thread for each of two processors, and the names as local data.
+    /// Starts Debian's unbound with two threads, one per CPU, and the names as local data.
     pub(crate) fn unbound(
         scratch: &Scratch,
         names: &[(String, Ipv4Addr)],
@@ -192,10 +195,10 @@ impl ReferenceServer {
         let address = SocketAddr::from(([127, 0, 0, 1], port));
         let (last, _) = names.last().context("no names")?;
         let (socket, last) = (socket(address)?, question(last));
-        until(&format!("an answer of {name}"), START_TIMEOUT, || {
+        until(&format!("a response from {name}"), START_TIMEOUT, || {
             assert!(
                 process.exit_status().is_none(),
-                "{name} ended: {}",
+                "{name} exited: {}",
                 process.output()
             );
             resolves(&socket, &last).ok().filter(|known| *known)

@@ -1,4 +1,4 @@
-//! One key, many watchers: how many events a second reach them while writers keep a bounded number of events in flight.
+//! Measures events delivered per second to many watchers of one key, with a limited number of events in flight.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -11,10 +11,9 @@ use crate::stats::cpu_seconds;
 
 /// How long to write.
 const WRITE_DURATION: Duration = Duration::from_secs(5);
-/// How long an answer may take.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What one server did.
+/// The fan-out result for one server.
 pub(crate) struct FanoutResult {
     pub(crate) per_second: f64,
     pub(crate) cpu_per_ten_thousand: f64,
@@ -22,13 +21,13 @@ pub(crate) struct FanoutResult {
 
 struct Watcher {
     socket: TcpStream,
-    /// The last byte that was read: an event ends with a brace and a newline, which may come apart.
+    /// The last byte read. An event ends with `}` and a newline, which may arrive in separate reads.
     last: u8,
     events: u64,
 }
 
-/// Opens `count` watches, writes with at most `window` writes whose events have not reached everybody (etcd drops a watcher
-/// that is 100 events behind), and counts what comes.
+/// Opens `count` watches and counts the delivered events, keeping at most `window` writes undelivered (etcd
+/// drops a watcher that is 100 events behind).
 pub(crate) fn measure(
     address: SocketAddr,
     process: u32,
@@ -89,7 +88,7 @@ pub(crate) fn measure(
 }
 
 impl Watcher {
-    /// Opens a watch, and waits for the head of its answer.
+    /// Opens a watch and waits for the response headers.
     fn open(address: SocketAddr) -> anyhow::Result<Self> {
         let mut socket = TcpStream::connect(address)?;
         socket.set_read_timeout(Some(REQUEST_TIMEOUT))?;
@@ -99,7 +98,9 @@ impl Watcher {
         let mut header = Vec::new();
         let mut byte = [0];
         while !header.ends_with(b"\r\n\r\n") {
-            socket.read_exact(&mut byte).context("no head of a watch")?;
+            socket
+                .read_exact(&mut byte)
+                .context("no response headers for the watch")?;
             header.push(byte[0]);
         }
         ensure!(

@@ -1,4 +1,4 @@
-//! How the cost of a store grows with members, keys, watchers and the size of values; a chart of each.
+//! Charts how the store scales with members, keys, watchers and value size.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -14,15 +14,15 @@ use crate::stats::resident_mebibytes;
 const MEMBERS: [usize; 3] = [1, 3, 5];
 const KEYS: [u32; 4] = [1_000, 10_000, 100_000, 300_000];
 const WATCHERS: [usize; 4] = [10, 100, 1_000, 5_000];
-/// Writes whose events have not reached all watchers.
+/// Maximum writes whose events have not yet reached all watchers.
 const WINDOW: u64 = 16;
 const VALUE_SIZES: [usize; 5] = [64, 1_024, 8_192, 65_536, 524_288];
-/// Connections of the loads.
+/// Connections used by each load run.
 const CONNECTIONS: u32 = 64;
-/// Bytes of a value where its size is not what is measured.
+/// The value size in benchmarks that do not vary it.
 const VALUE_BYTES: usize = 64;
 
-/// Measures all four and writes the charts.
+/// Runs the four scaling benchmarks and writes their charts.
 pub(crate) fn run(directory: &Path) -> anyhow::Result<()> {
     std::fs::create_dir_all(directory).with_context(|| format!("{}", directory.display()))?;
     let berth = Berth::new(crate::berth_program()?);

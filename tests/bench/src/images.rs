@@ -1,4 +1,4 @@
-//! Images: pulled from a registry on this machine, pushed, saved and loaded, beside dockerd.
+//! Benchmarks image pull (from a local registry), push, save and load against dockerd.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,16 +13,16 @@ use crate::stats::{median, rounds, table};
 
 /// Measured rounds of each row.
 const ROUNDS: usize = 3;
-/// Layers of the image, and what each holds of the machine's own files.
+/// The image's layer count and the size of each layer, which is filled with files from this machine.
 const LAYERS: usize = 12;
 const LAYER_BYTES: u64 = 25 << 20;
-/// Of the disk that both sides work on; its file takes what is written only.
+/// The size of the disk that both daemons use. Its backing file is sparse.
 const DISK_MEBIBYTES: u64 = 12 << 10;
 
-/// As `nice` has it.
+/// The registry's `nice` value.
 const REGISTRY_PRIORITY: i32 = 10;
 
-/// One of the two, driven by docker's client.
+/// Berth or dockerd, driven by the Docker CLI.
 struct DaemonUnderTest {
     name: &'static str,
     client: Client,
@@ -31,7 +31,7 @@ struct DaemonUnderTest {
 }
 
 impl DaemonUnderTest {
-    /// Runs a command; gives its milliseconds.
+    /// Runs a Docker CLI command and returns its duration in milliseconds.
     fn time(&self, arguments: &[&str]) -> anyhow::Result<f64> {
         self.client.time(&self.socket, arguments).context(self.name)
     }
@@ -40,7 +40,7 @@ impl DaemonUnderTest {
         format!("{}/large:1", self.registry)
     }
 
-    /// pull, save, load of what is not there, push to a repository that has nothing.
+    /// Times pull, save, load of a missing image, and push to an empty repository.
     fn round(&self, scratch: &Scratch, round: usize) -> anyhow::Result<[f64; 4]> {
         let (image, file) = (self.image(), scratch.join("saved.tar"));
         let file = file.to_string_lossy();
@@ -58,7 +58,7 @@ impl DaemonUnderTest {
 }
 
 impl DaemonUnderTest {
-    /// The start of a container alone, and while the image is pulled.
+    /// Container start times on an idle daemon and during a pull.
     fn starts(&self, scratch: &Scratch) -> anyhow::Result<[f64; 2]> {
         import(&self.socket, &busybox_rootfs(scratch.path()))?;
         let daemon = Daemon {
@@ -86,17 +86,17 @@ fn run_tool(program: &str, arguments: &[&str]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A registry that yields to what is measured: usually it is another host's work.
+/// Starts a registry at low CPU priority, since it would normally run on another host.
 fn start_low_priority_registry(scratch: &Scratch) -> anyhow::Result<Registry> {
     let start = || {
-        // The thread's alone, and that of what it starts.
+        // The priority applies only to this thread and its child processes.
         rustix::process::setpriority_process(None, REGISTRY_PRIORITY)?;
         Ok(Registry::start(scratch))
     };
     std::thread::scope(|scope| scope.spawn(start).join().expect("it does not panic"))
 }
 
-/// Puts an image of programs and libraries of this machine into a registry.
+/// Pushes an image built from this machine's programs and libraries to a registry.
 fn push_test_image(scratch: &Scratch, registry: &str) -> anyhow::Result<()> {
     let layout = scratch.join("layout");
     let image = format!("{}:1", layout.display());
@@ -147,7 +147,7 @@ fn push_test_image(scratch: &Scratch, registry: &str) -> anyhow::Result<()> {
     )
 }
 
-/// Plain files and their lengths, in an order that is the same each time.
+/// The regular files under `root` with their sizes, in a deterministic order.
 fn files_below(root: &Path) -> anyhow::Result<Vec<(PathBuf, u64)>> {
     let mut files = Vec::new();
     let mut pending = vec![root.to_owned()];
@@ -174,7 +174,8 @@ pub(crate) fn run() -> anyhow::Result<()> {
         rounds(ROUNDS),
         reference_version("dockerd")
     );
-    // A disk as a fresh host has it: where each deleted file is discarded at once, both sides wait for minutes.
+    // Use a fresh disk like a new host's: on one that discards blocks on every delete, both daemons would
+    // stall for minutes.
     let host = Scratch::new();
     let disk = Disk::new(host.join("image"), host.join("disk"), DISK_MEBIBYTES);
     let scratch = Scratch::new_in(&host.join("disk"));
@@ -189,7 +190,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
         socket: engine.socket(),
         registry: registry.address().to_string(),
     };
-    // dockerd has a network of its own, and in it a second registry with the same files.
+    // dockerd has its own network namespace, with a second registry that serves the same files.
     let measured = std::thread::scope(|scope| {
         let measuring = scope.spawn(|| {
             let dockerd = Dockerd::start(&scratch);

@@ -1,4 +1,4 @@
-//! What a pull costs: beside `tar` with the same layers, and containers that start meanwhile.
+//! Measures pull cost: against `tar` on the same layers, and as the effect on concurrent container starts.
 
 use std::path::Path;
 use std::process::Command;
@@ -11,14 +11,14 @@ use anyhow::ensure;
 use crate::containers::Daemon;
 use crate::stats::median;
 
-/// How long starts are measured alone: about as long as a pull takes. The kernel clears up behind each container for a while, so
-/// the first ones in a row are faster than all others.
+/// How long to measure baseline starts: about as long as a pull. The kernel cleans up after each container
+/// asynchronously, so the first starts in a series are the fastest.
 const BASELINE_DURATION: Duration = Duration::from_secs(10);
 
-/// Shorter blobs of a layout are no layers.
+/// Smaller blobs in an OCI layout are not layers.
 const MIN_LAYER_BYTES: u64 = 64 << 10;
 
-/// Unpacks the layers of a layout by `tar`, as many at once as there are processors, and syncs once; gives the milliseconds.
+/// Unpacks an OCI layout's layers with one `tar` per CPU, then syncs once. Returns the milliseconds taken.
 pub(crate) fn unpack_by_tar(layout: &Path, into: &Path) -> anyhow::Result<f64> {
     let mut layers = Vec::new();
     for blob in std::fs::read_dir(layout.join("blobs/sha256"))? {
@@ -56,7 +56,7 @@ pub(crate) fn unpack_by_tar(layout: &Path, into: &Path) -> anyhow::Result<f64> {
     Ok(time)
 }
 
-/// The start of a container, in milliseconds: with nothing else to do, and while `pull` runs.
+/// Median container start time in milliseconds, on an idle daemon and while `pull` runs.
 pub(crate) fn measure_starts(
     daemon: &Daemon,
     pull: impl FnOnce() -> anyhow::Result<()> + Send,

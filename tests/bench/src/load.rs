@@ -1,4 +1,4 @@
-//! A load of one kind of request by wrk, and the row of a table that it makes.
+//! Runs wrk with one kind of request, and formats the result as a table row.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -9,17 +9,17 @@ use berth_harness::request;
 
 use crate::stats::{cpu_seconds, from_env};
 
-/// Seconds of each measurement, unless `BERTH_BENCH_SECONDS` says otherwise.
+/// Seconds per measurement, unless overridden by `BERTH_BENCH_SECONDS`.
 const SECONDS: u32 = 5;
 
 pub(crate) fn seconds() -> u32 {
     from_env("BERTH_BENCH_SECONDS").unwrap_or(SECONDS)
 }
 
-/// Bytes of a value unless it is said otherwise.
+/// The default value size.
 const VALUE_BYTES: usize = 64;
 
-/// The head of a table of rows.
+/// The column headings of the result table.
 pub(crate) const TABLE_HEADER: [&str; 8] = [
     "what",
     "Berth req/s",
@@ -31,7 +31,7 @@ pub(crate) const TABLE_HEADER: [&str; 8] = [
     "CPU ratio",
 ];
 
-/// What a run of one load gave.
+/// The result of one load run.
 pub(crate) struct LoadResult {
     pub(crate) per_second: f64,
     pub(crate) p50: f64,
@@ -39,7 +39,7 @@ pub(crate) struct LoadResult {
     pub(crate) cpu_per_ten_thousand: f64,
 }
 
-/// A run of wrk against one address; the processor time is that of all the processes behind it.
+/// Runs wrk against one address. CPU time is summed over `processes`.
 pub(crate) fn load(
     address: SocketAddr,
     processes: &[u32],
@@ -50,7 +50,7 @@ pub(crate) fn load(
     load_with_value_size(address, processes, operation, VALUE_BYTES, connections, directory)
 }
 
-/// The same with values of a number of bytes.
+/// Runs wrk with values of the given size.
 pub(crate) fn load_with_value_size(
     address: SocketAddr,
     processes: &[u32],
@@ -117,7 +117,8 @@ pub(crate) fn put_one(address: SocketAddr) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The same load on two sides in turns, twice, and the better run of each: the machine's speed drifts.
+/// Runs the same load on both servers alternately, twice, and keeps each one's better run, because machine
+/// speed drifts.
 pub(crate) fn best_of_two(
     sides: [(SocketAddr, &[u32]); 2],
     operation: (&str, &str),
@@ -126,7 +127,7 @@ pub(crate) fn best_of_two(
 ) -> anyhow::Result<[LoadResult; 2]> {
     let once = || -> anyhow::Result<[LoadResult; 2]> {
         let [ours, theirs] = sides;
-        // The other side first: a cold machine is not our advantage.
+        // Run etcd first, so that Berth does not benefit from a cold machine.
         let theirs = load(theirs.0, theirs.1, operation, connections, directory)?;
         let ours = load(ours.0, ours.1, operation, connections, directory)?;
         Ok([ours, theirs])
@@ -136,7 +137,7 @@ pub(crate) fn best_of_two(
     Ok([faster(a, c), faster(b, d)])
 }
 
-/// One row: this load beside the same load on etcd.
+/// A table row that compares Berth with etcd under the same load.
 pub(crate) fn row(label: &str, ours: &LoadResult, theirs: &LoadResult) -> Vec<String> {
     vec![
         label.to_owned(),

@@ -1,4 +1,4 @@
-//! Measures Berth beside etcd, crun, runc and docker in one run on one machine, and prints figures and ratios.
+//! Benchmarks Berth against etcd, crun, runc and Docker in one run on one machine, and prints results and ratios.
 #![forbid(unsafe_code)]
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
@@ -35,7 +35,9 @@ use anyhow::Context;
 use containers::Part;
 use stats::rounds;
 
-const USAGE: &str = "usage: berth-bench [store|watches|v3|cluster|cluster-run|kills|soak MINUTES|containers [bytes]|images|builds|discovery|growth [PART]|--plot FOLDER] (store, watches included, and containers without a word)";
+const USAGE: &str = "usage: berth-bench [store|watches|v3|cluster|cluster-run|kills|soak MINUTES|containers \
+ [bytes]|images|builds|discovery|growth [PART]|--plot FOLDER] (default: store, including watches, and \
+ containers)";
 
 fn main() -> ExitCode {
     let peers_dir = std::env::var_os("BERTH_PEERS").map(PathBuf::from);
@@ -76,10 +78,10 @@ fn main() -> ExitCode {
     }
 }
 
-/// The release binary beside this one.
+/// The `berth` release binary in the same directory as this executable.
 fn berth_program() -> anyhow::Result<PathBuf> {
     let here = std::env::current_exe()?;
-    let program = here.parent().context("no folder")?.join("berth");
+    let program = here.parent().context("no parent directory")?.join("berth");
     anyhow::ensure!(
         program.exists(),
         "{} is missing: `cargo xtask bench` builds it",

@@ -1,4 +1,4 @@
-//! Three members with a million keys: how fast the keys are imported, and how long the largest requests delay other clients.
+//! Benchmarks three members with a million keys: import rate, and how much the largest requests delay other clients.
 
 use std::cell::Cell;
 use std::fs::File;
@@ -13,31 +13,31 @@ use berth_harness::{Berth, Cluster, Response, Scratch, Store, request_within};
 
 use crate::stats::{cpu_seconds, from_env, table};
 
-/// Keys of 64 bytes, unless `BERTH_BENCH_KEYS` names another number, and the directories that they are spread over.
+/// The number of keys with 64-byte values (override with `BERTH_BENCH_KEYS`), and of directories that they
+/// are spread over.
 const KEYS: u32 = 1_000_000;
 const DIRECTORIES: u32 = 100;
 
-/// Longest wait for one answer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Each kind of other request is due this often.
+/// The interval between background requests of each kind.
 const BACKGROUND_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Clients that take turns with one kind of request. A single one falls further and further behind as soon as each of its requests
-/// takes longer than [`BACKGROUND_INTERVAL`].
+/// Clients that share each kind of background request. A single client would fall ever further behind once
+/// requests take longer than [`BACKGROUND_INTERVAL`].
 const BACKGROUND_CLIENTS: u32 = 16;
 
-/// The least time of a measurement. A request that takes less is repeated, or followed by quiet if it cannot be. In a
-/// shorter time one slow flush of the disk would be the 99th percentile.
+/// The minimum measurement time; a faster request is repeated, or followed by idle time if it cannot be. In a
+/// shorter window, one slow fsync would determine the 99th percentile.
 const MEASUREMENT_WINDOW: Duration = Duration::from_secs(10);
 
-/// The bytes of the largest value; a store takes a little more.
+/// The size of the large value, slightly below the store's limit.
 const LARGE_VALUE_BYTES: usize = 1 << 20;
 
-/// The pause between two writes of that value, where they are not to take all that the members can do.
+/// The pause between large writes in the case that must not saturate the members.
 const LARGE_WRITE_PAUSE: Duration = Duration::from_millis(200);
 
-/// The requests of the other clients: method, target and body.
+/// The background clients' requests: method, target and body.
 const BACKGROUND_REQUESTS: [(&str, &str, &str); 2] = [
     ("PUT", "/v2/keys/other", "value=1"),
     ("GET", "/v2/keys/other?quorum=true", ""),
@@ -77,7 +77,7 @@ pub(crate) fn run(berth: &Berth) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Writes leave snapshots running, which would count against the next request.
+/// Waits until the members are idle. Writes trigger background snapshots, which would distort the next measurement.
 fn wait_for_quiet(cluster: &Cluster) -> anyhow::Result<()> {
     let spent = || cluster.pids().into_iter().map(cpu_seconds).sum::<f64>();
     let started = Instant::now();
@@ -89,7 +89,7 @@ fn wait_for_quiet(cluster: &Cluster) -> anyhow::Result<()> {
         }
         ensure!(
             started.elapsed() < REQUEST_TIMEOUT,
-            "the members do not come to rest"
+            "the members do not become idle"
         );
     }
 }
@@ -106,14 +106,14 @@ fn write_keys(file: &Path, keys: u32) -> anyhow::Result<()> {
     Ok(out.flush()?)
 }
 
-/// Thousands of keys a second.
+/// Imports the keys and returns the rate in thousands of keys per second.
 fn import(berth: &Berth, address: SocketAddr, file: &Path, keys: u32) -> anyhow::Result<f64> {
     let started = Instant::now();
     command(berth, address, &["import", "--keys", &file.to_string_lossy()])?;
     Ok(f64::from(keys) / milliseconds(started.elapsed()))
 }
 
-/// Runs a command without the harness's limit of time; each of its requests has one.
+/// Runs a `berth` command without the harness's timeout; each of its requests has its own.
 fn command(berth: &Berth, address: SocketAddr, args: &[&str]) -> anyhow::Result<()> {
     let url = format!("http://{address}");
     let output = berth.command(&[&["--endpoints", &url], args].concat()).output()?;
@@ -130,7 +130,7 @@ fn large_requests(berth: &Berth, cluster: &Cluster, scratch: &Scratch) -> anyhow
     let send =
         |method: &str, target: &str, body: &str| send_request(leader, (method, target, body)).map(drop);
     let (backups, value) = (Cell::new(0), format!("value={}", "x".repeat(LARGE_VALUE_BYTES)));
-    // They stay until the end: removing one would keep the disk busy too.
+    // Keep the backup files until the end, because deleting one would also load the disk.
     let take_backup = || {
         let file = scratch.join(&format!("backup-{}", backups.replace(backups.get() + 1)));
         command(berth, leader, &["backup", &file.to_string_lossy()])
@@ -170,7 +170,8 @@ fn large_requests(berth: &Berth, cluster: &Cluster, scratch: &Scratch) -> anyhow
 
 type Request<'a> = &'a dyn Fn() -> anyhow::Result<()>;
 
-/// The milliseconds of the slowest such request, and those that the other clients waited meanwhile, in rising order.
+/// Runs a request under background load. Returns its slowest duration and the sorted background latencies, in
+/// milliseconds.
 fn measure_with_background(
     leader: SocketAddr,
     pause: Option<Duration>,
@@ -201,7 +202,7 @@ fn measure_with_background(
     })
 }
 
-/// Repeats the request after each pause; without one it is sent once.
+/// Repeats the request with `pause` between runs until the window ends; with no pause given, sends it once.
 fn fill_window(pause: Option<Duration>, request: Request<'_>) -> anyhow::Result<f64> {
     let (end, mut slowest) = (Instant::now() + MEASUREMENT_WINDOW, Duration::ZERO);
     loop {
@@ -215,7 +216,7 @@ fn fill_window(pause: Option<Duration>, request: Request<'_>) -> anyhow::Result<
     }
 }
 
-/// Each wait counts from the moment when its request was due: a stall then delays as many requests as it would for real clients.
+/// Sends requests on a fixed schedule. Latency is measured from the scheduled time, to avoid coordinated omission.
 fn run_background_client(
     leader: SocketAddr,
     request: (&str, &str, &str),
@@ -252,7 +253,7 @@ fn send_request(address: SocketAddr, (method, target, body): (&str, &str, &str))
     Ok(response)
 }
 
-/// Raft's term, which each election raises.
+/// The current Raft term, which each election increments.
 fn term(address: SocketAddr) -> anyhow::Result<u64> {
     let response = send_request(address, BACKGROUND_REQUESTS[0])?;
     Ok(response.header("x-raft-term").context("no term")?.parse()?)

@@ -1,4 +1,4 @@
-//! A line chart as SVG: both axes logarithmic or linear, a few series, nothing else.
+//! A minimal SVG line chart with a few series and linear or logarithmic axes.
 
 use std::fmt::Write as _;
 
@@ -8,10 +8,10 @@ const LEFT: f64 = 80.0;
 const RIGHT: f64 = 20.0;
 const TOP: f64 = 50.0;
 const BOTTOM: f64 = 60.0;
-/// Colours that can also be told apart without red and green.
+/// A palette that is safe for red-green colour blindness.
 const COLOURS: [&str; 4] = ["#0072b2", "#d55e00", "#009e73", "#cc79a7"];
 
-/// What a chart shows.
+/// A chart's title, axis labels and data.
 pub(crate) struct Chart {
     pub(crate) title: String,
     pub(crate) x_label: String,
@@ -20,7 +20,7 @@ pub(crate) struct Chart {
     pub(crate) series: Vec<(String, Vec<(f64, f64)>)>,
 }
 
-/// One axis: where a value goes, from 0 to 1.
+/// An axis, which maps values to positions from 0 to 1.
 struct Axis {
     low: f64,
     high: f64,
@@ -67,7 +67,7 @@ impl Axis {
     }
 }
 
-/// The next round number above.
+/// Rounds up to 1, 2, 2.5 or 5 times a power of ten.
 fn round_up(value: f64) -> f64 {
     let power = 10_f64.powf(value.max(1e-9).log10().floor());
     [1.0, 2.0, 2.5, 5.0, 10.0]

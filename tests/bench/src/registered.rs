@@ -1,4 +1,4 @@
-//! Names as engines register them: those of a host hang on its lease, and one small write renews them all.
+//! Registers names as engines do: a host's names are attached to its lease, so one small write renews them all.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::thread;
@@ -10,22 +10,21 @@ use serde_json::{Value, json};
 
 use crate::stats::{cpu_seconds, table};
 
-/// Containers of one host.
 const CONTAINERS_PER_HOST: usize = 100;
-/// Longer than the measurement takes.
+/// The lease TTL in seconds, longer than the benchmark runs.
 const TTL: u64 = 3600;
-/// How often an engine renews its lease, with the time to live that it takes by itself.
+/// How often an engine renews its lease with the default TTL.
 const RENEW_INTERVAL: Duration = Duration::from_secs(10);
-/// How far the clocks of two hosts are apart.
+/// The simulated clock skew between two hosts.
 const CLOCK_SKEW: Duration = Duration::from_micros(500);
-/// Periods that are measured.
+/// The number of renewal intervals to measure.
 const PERIODS: usize = 3;
 
 fn lease(host: usize) -> String {
     format!("/_berth/leases/host{host}")
 }
 
-/// All writes in one step, as many as there are.
+/// Sends all writes in one transaction.
 fn transact(member: SocketAddr, writes: &[Value]) -> anyhow::Result<()> {
     let json = [("Content-Type", "application/json")];
     let body = json!({ "writes": writes }).to_string();
@@ -34,7 +33,7 @@ fn transact(member: SocketAddr, writes: &[Value]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Writes the names by a member, a host after the other.
+/// Registers the names through one member, host by host.
 pub(crate) fn register(member: SocketAddr, names: &[(String, Ipv4Addr)]) -> anyhow::Result<()> {
     for (host, names) in names.chunks(CONTAINERS_PER_HOST).enumerate() {
         let lease = lease(host);
@@ -51,7 +50,7 @@ pub(crate) fn register(member: SocketAddr, names: &[(String, Ipv4Addr)]) -> anyh
     Ok(())
 }
 
-/// Members whose processor time counts together.
+/// A cluster's members, whose CPU time is summed.
 struct Members {
     clients: Vec<SocketAddr>,
     ids: Vec<u32>,
@@ -67,7 +66,7 @@ impl Members {
         Ok(())
     }
 
-    /// What they take of one processor during some work, in percent.
+    /// The members' CPU usage during `work`, in percent of one CPU.
     fn cpu_percent(&self, work: impl FnOnce(Instant) -> anyhow::Result<()>) -> anyhow::Result<f64> {
         let used = || self.ids.iter().copied().map(cpu_seconds).sum::<f64>();
         let (before, started) = (used(), Instant::now());
@@ -75,7 +74,7 @@ impl Members {
         Ok((used() - before) / started.elapsed().as_secs_f64() * 100.0)
     }
 
-    /// Without clients, and what the renewals of so many hosts add to that.
+    /// The idle CPU usage, and the additional usage from `hosts` hosts renewing their leases.
     fn idle_and_renewal_cpu(&self, hosts: usize) -> anyhow::Result<[f64; 2]> {
         let idle = self.cpu_percent(|started| {
             wait_until(started + RENEW_INTERVAL);
@@ -98,7 +97,7 @@ impl Members {
         Ok([idle, renewing - idle])
     }
 
-    /// Hosts renew at whole seconds of their clocks, which differ a little.
+    /// Renews the hosts' leases. Hosts renew on whole seconds of their slightly skewed clocks.
     fn renew(&self, hosts: &[usize]) -> anyhow::Result<()> {
         let body = format!("ttl={TTL}&refresh=true&prevValue=own");
         thread::scope(|scope| {
@@ -126,8 +125,8 @@ fn wait_until(time: Instant) {
     }
 }
 
-/// What members take of one processor without clients and while hosts renew their leases, each by one member; beside three
-/// members of etcd with the same writes.
+/// Compares the CPU usage of Berth and of three etcd members, idle and while each host renews its lease
+/// through one member.
 pub(crate) fn renewals(cluster: &Cluster, names: usize) -> anyhow::Result<()> {
     let hosts = names.div_ceil(CONTAINERS_PER_HOST);
     let ours = Members {

@@ -1,5 +1,4 @@
-//! How the cost of usual work grows with what is there already, at three sizes each: the next row that grows faster than its work is
-//! seen here first.
+//! Measures common operations at three data sizes each, to catch costs that grow faster than the work.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -14,27 +13,26 @@ use crate::containers::JSON;
 use crate::stats::{median, table};
 use crate::store::fill;
 
-/// Longest wait for one answer.
 const REQUEST_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(120);
 
-/// Containers, networks, keys and megabytes of a log that are there.
+/// The sizes to measure at: numbers of containers, networks and keys, and megabytes of log.
 const CONTAINERS: [usize; 3] = [100, 300, 1000];
 const NETWORKS: [usize; 3] = [10, 100, 500];
 const KEYS: [u32; 3] = [10_000, 50_000, 250_000];
 const LOG_MEGABYTES: [usize; 3] = [20, 100, 500];
 
-/// The last ones of each size are measured.
+/// How many of the last operations at each size are measured.
 const SAMPLES: usize = 20;
 const START_SAMPLES: usize = 100;
 
-/// Addresses for a thousand containers, and for 500 networks. The networks of this process are its own.
+/// Address ranges for 1,000 containers and 500 networks. This process has its own network namespace.
 const SUBNET: &str = "10.238.0.0/16";
 const POOL: &str = "base=10.240.0.0/14,size=24";
 
-/// The kinds of work, which can be measured one by one.
+/// The benchmarks that can be run individually.
 pub(crate) const PARTS: [&str; 5] = ["containers", "networks", "keys", "logs", "million"];
 
-/// Prints a table for each of these parts as soon as it is known: the whole takes minutes.
+/// Prints each part's table as soon as it is ready, since the whole run takes minutes.
 pub(crate) fn run(parts: &[&str]) -> anyhow::Result<()> {
     enter_new_netns();
     let berth = Berth::new(crate::berth_program()?);
@@ -81,7 +79,7 @@ fn import(berth: &Berth, engine: &Engine, scratch: &Scratch) {
         .ok();
 }
 
-/// Starts beside others, registered in a store, and the boot of an engine that starts them all.
+/// Measures starting a registered container while many others run, and an engine boot that restarts them all.
 fn containers(berth: &Berth) -> anyhow::Result<Vec<Vec<String>>> {
     let scratch = Scratch::new();
     let store = Store::start(berth, &scratch);
@@ -127,7 +125,8 @@ fn containers(berth: &Berth) -> anyhow::Result<Vec<Vec<String>>> {
     ])
 }
 
-/// Waits until so many containers run. A list of them each time would take one of two processors from the engine.
+/// Waits until `count` containers are running. Polls `/info`, because listing them would take one of the
+/// engine's two CPUs.
 fn wait_until_running(socket: &Path, count: usize) -> anyhow::Result<()> {
     let started = Instant::now();
     loop {
@@ -166,7 +165,7 @@ fn networks(berth: &Berth) -> anyhow::Result<Vec<String>> {
     Ok(row("a new network", "10, 100, 500 networks", &results, "ms"))
 }
 
-/// What a listing of all keys costs another client, and an import.
+/// Measures how much listing all keys delays another client, and the import rate.
 fn keys(berth: &Berth) -> anyhow::Result<Vec<Vec<String>>> {
     let (mut max_latency, mut imports) = (Vec::new(), Vec::new());
     for size in KEYS {
@@ -200,7 +199,7 @@ fn keys(berth: &Berth) -> anyhow::Result<Vec<Vec<String>>> {
     ])
 }
 
-/// Milliseconds of the longest small read while another client lists everything.
+/// The maximum latency in milliseconds of a small read while another client lists all keys.
 fn read_latency_during_listing(address: SocketAddr) -> anyhow::Result<f64> {
     std::thread::scope(|scope| {
         let listing = scope.spawn(move || request(address, "GET", "/v2/keys/?recursive=true", &[], b""));
@@ -252,7 +251,7 @@ fn logs(berth: &Berth) -> anyhow::Result<Vec<String>> {
         for _ in 0..SAMPLES / 4 {
             times.push(milliseconds(|| {
                 let last = run(&["logs", "--since", "1s", &name]);
-                // It follows what has no end of its line.
+                // `last` is appended to an unterminated line, so check only the suffix.
                 ensure!(
                     last.trim_end().ends_with("last") && last.len() < 2000,
                     "{} bytes",

@@ -1,5 +1,5 @@
-//! A long run: three members under a churn of keys, leases and watches with a fault every half minute. Nothing may get lost,
-//! and nothing may grow.
+//! Soak test: three members under churn of keys, leases and watches, with a fault every 30 seconds. No data
+//! may be lost and no resource may leak.
 
 mod clients;
 mod watches;
@@ -17,29 +17,28 @@ use crate::stats::resident_mebibytes;
 use clients::Clients;
 use watches::Watches;
 
-/// Members.
 const MEMBERS: usize = 3;
-/// Time between the ends of two faults.
+/// The time from the end of one fault to the next fault.
 const FAULT_INTERVAL: Duration = Duration::from_secs(30);
-/// How long a member is dead, or stands still.
+/// How long a member stays down or paused.
 const FAULT_DURATION: Duration = Duration::from_secs(4);
-/// Time between two looks at the members.
+/// The interval between samples of the members' resource usage.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
-/// The least time: each third has to have seen a fault of each kind.
+/// The minimum run time: each third of the run must include a fault of each kind.
 const MIN_MINUTES: u64 = 3;
-/// An image for so many writes, so that logs have their full length soon.
+/// Writes per snapshot; low, so that the logs reach their steady-state length early.
 const SNAPSHOT_COUNT: &str = "5000";
 
-/// What the last third may need more than the middle one, of all members together. Memory: what an image that is being written
-/// or received takes, here some 2 MiB, and what the allocator holds back, some 10 MiB for each member.
+/// Allowed growth of all members' memory from the middle third of the run to the last. Covers a snapshot
+/// being written or received (about 2 MiB) and allocator caching (about 10 MiB per member).
 const MEMORY_GROWTH_MIB: f64 = 36.0;
-/// Descriptors: connections of requests that are open just then, and those of watches that begin anew while the old ones are
-/// not known to be gone.
+/// Allowed growth in file descriptors. Covers in-flight requests, and reconnected watches whose old
+/// connections are not yet detected as closed.
 const DESCRIPTOR_GROWTH: f64 = 200.0;
-/// Disk: a segment of the log and an image more or less for each member.
+/// Allowed growth in disk usage: one log segment and one snapshot per member.
 const DISK_GROWTH_MIB: f64 = 48.0;
 
-/// What was seen of a member at a moment.
+/// A member's resource usage at one moment.
 #[derive(Clone, Copy, Debug, Default)]
 struct ResourceUsage {
     memory_mib: f64,
@@ -71,7 +70,7 @@ fn to_f64(count: u64) -> f64 {
     count as f64
 }
 
-/// Bytes that a directory takes on the disk. Files come and go meanwhile.
+/// A directory's disk usage in bytes. Tolerates files being created and deleted during the scan.
 fn disk_usage(directory: &Path) -> u64 {
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     let bytes = entries.map(|entry| match entry.metadata() {
@@ -82,7 +81,7 @@ fn disk_usage(directory: &Path) -> u64 {
     bytes.sum()
 }
 
-/// All members at a moment.
+/// The resource usage of all members at one moment.
 struct UsageSample {
     at: Duration,
     members: Vec<ResourceUsage>,
@@ -97,18 +96,18 @@ impl UsageSample {
     }
 }
 
-/// The peaks of the sums over all members from one moment to another.
+/// The peak total usage of each resource between two times.
 fn peak(samples: &[UsageSample], from: Duration, to: Duration) -> anyhow::Result<ResourceUsage> {
     let within = samples.iter().filter(|sample| (from..to).contains(&sample.at));
     let peak = within
         .map(UsageSample::total)
         .reduce(|one, other| one.combine(other, f64::max));
-    peak.context("nobody was looked at")
+    peak.context("no samples in the interval")
 }
 
-/// A fault of one member, and its end.
+/// Injects a fault into one member, then recovers it.
 fn inject_fault(cluster: &mut Cluster, number: usize) -> String {
-    // Each kind of fault meets the leader and the others in turns.
+    // Each kind of fault rotates through the leader and the followers.
     let leader = cluster.leader();
     let victim = (leader + number / 3) % MEMBERS;
     let role = if victim == leader {
@@ -127,7 +126,7 @@ fn inject_fault(cluster: &mut Cluster, number: usize) -> String {
             cluster.pause(victim);
             wait_for(FAULT_DURATION);
             cluster.resume(victim);
-            "stood still"
+            "paused"
         }
         _ => {
             cluster.stop(victim);
@@ -142,7 +141,7 @@ fn inject_fault(cluster: &mut Cluster, number: usize) -> String {
 
 fn wait_for(time: Duration) {
     let end = Instant::now() + time;
-    until("a moment", time + Duration::from_secs(30), || {
+    until("the delay to elapse", time + Duration::from_secs(30), || {
         (Instant::now() >= end).then_some(())
     });
 }
@@ -165,7 +164,7 @@ fn print_progress(label: &str, sample: &UsageSample, clients: &Clients, watches:
             descriptors,
             disk_mib,
         } = usage;
-        // A String takes everything.
+        // Writing to a `String` cannot fail.
         let _ = write!(
             text,
             "; m{at} {memory_mib:.0} MiB, {descriptors:.0} descriptors, {disk_mib:.0} MiB of disk"
@@ -177,12 +176,12 @@ fn print_progress(label: &str, sample: &UsageSample, clients: &Clients, watches:
 fn outcome(watching: JoinHandle<anyhow::Result<()>>) -> anyhow::Result<()> {
     watching
         .join()
-        .map_err(|_| anyhow::anyhow!("the watches broke"))?
+        .map_err(|_| anyhow::anyhow!("the watch thread panicked"))?
 }
 
-/// Runs for so many minutes.
+/// Runs the soak test for the given number of minutes.
 pub(crate) fn run(minutes: &str) -> anyhow::Result<()> {
-    let minutes: u64 = minutes.parse().context("MINUTES is a number")?;
+    let minutes: u64 = minutes.parse().context("MINUTES must be a number")?;
     ensure!(
         minutes >= MIN_MINUTES,
         "a soak takes {MIN_MINUTES} minutes at least"
@@ -209,7 +208,7 @@ pub(crate) fn run(minutes: &str) -> anyhow::Result<()> {
         wait_for(SAMPLE_INTERVAL);
         if watching.is_finished() {
             outcome(watching)?;
-            bail!("the watches ended before their time");
+            bail!("the watch thread exited early");
         }
         samples.push(take_sample(&cluster, started));
         let minute = started.elapsed().as_secs() / 60;
@@ -224,7 +223,9 @@ pub(crate) fn run(minutes: &str) -> anyhow::Result<()> {
     }
     clients.stop();
     for thread in working {
-        thread.join().map_err(|_| anyhow::anyhow!("a client broke"))?;
+        thread
+            .join()
+            .map_err(|_| anyhow::anyhow!("a client thread panicked"))?;
     }
     clients.check_all()?;
     watches.finish(clients.write_last_heartbeat()?)?;
@@ -241,7 +242,7 @@ pub(crate) fn run(minutes: &str) -> anyhow::Result<()> {
     check_growth(&samples, time)
 }
 
-/// Fails when the last third needed more than the middle one.
+/// Fails if resource usage grew too much from the middle third of the run to the last.
 fn check_growth(samples: &[UsageSample], time: Duration) -> anyhow::Result<()> {
     let middle = peak(samples, time / 3, time * 2 / 3)?;
     let last = peak(samples, time * 2 / 3, time * 2)?;

@@ -1,16 +1,16 @@
-//! Numbers: medians, process accounting, and tables.
+//! Benchmark statistics: medians, process accounting and tables.
 
 use std::path::Path;
 
 /// Kernel clock ticks per second in `/proc/PID/stat`; 100 on every Linux that Berth runs on.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// How often something is measured: `BERTH_BENCH_ROUNDS` times, or as often as it takes for figures that stand.
+/// The number of rounds: `BERTH_BENCH_ROUNDS`, or a default that is large enough for stable results.
 pub(crate) fn rounds(default: usize) -> usize {
     from_env("BERTH_BENCH_ROUNDS").unwrap_or(default)
 }
 
-/// A number from a variable.
+/// Parses an environment variable.
 pub(crate) fn from_env<T: std::str::FromStr>(name: &str) -> Option<T> {
     std::env::var(name).ok()?.parse().ok()
 }
@@ -18,7 +18,7 @@ pub(crate) fn from_env<T: std::str::FromStr>(name: &str) -> Option<T> {
 /// CPU seconds that a process has used so far.
 pub(crate) fn cpu_seconds(process: u32) -> f64 {
     let text = std::fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
-    // The name in parentheses may hold blanks: count from behind it.
+    // The command name in parentheses may contain spaces, so count fields after it.
     let fields: Vec<&str> = text
         .rsplit(')')
         .next()
@@ -39,7 +39,7 @@ pub(crate) fn resident_mebibytes(process: u32) -> f64 {
     mebibytes(process, "VmRSS:")
 }
 
-/// The same without pages of files, which the kernel shares and can drop.
+/// Anonymous resident memory in MiB, which excludes file pages that the kernel can share and drop.
 pub(crate) fn anonymous_mebibytes(process: u32) -> f64 {
     mebibytes(process, "RssAnon:")
 }
@@ -53,8 +53,8 @@ pub(crate) fn mapped_code(process: u32) -> std::io::Result<Vec<String>> {
         .collect())
 }
 
-/// Drops a file from the page cache. One that was just written is cached in large pieces, and each that a process touches counts as
-/// resident whole: a third more than after a reboot.
+/// Drops a file from the page cache. A freshly written file is cached in large folios, each counted as fully
+/// resident once touched, which inflates RSS by a third.
 pub(crate) fn drop_page_cache(path: &str) -> std::io::Result<()> {
     let file = std::fs::File::open(path)?;
     file.sync_data()?;
@@ -69,7 +69,7 @@ fn mebibytes(process: u32, field: &str) -> f64 {
     kibibytes.unwrap_or(0.0) / 1024.0
 }
 
-/// The median of a list, 0 of none.
+/// The median, or 0 for an empty list.
 pub(crate) fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     values.get(values.len() / 2).copied().unwrap_or(0.0)

@@ -1,4 +1,5 @@
-//! Writes, reads, watches and memory of one store beside etcd with the v2 API, each on fresh data on the same disk.
+//! Compares a single member with etcd on the v2 API: writes, reads, watches and memory, each with fresh data
+//! on the same disk.
 
 use std::net::SocketAddr;
 
@@ -9,12 +10,12 @@ use crate::fanout::{self, FanoutResult};
 use crate::load::{LoadResult, TABLE_HEADER, best_of_two, put_one, row, seconds};
 use crate::stats::{resident_mebibytes, table};
 
-/// Connections of each measurement.
+/// The connection counts to measure.
 const CONNECTIONS: [u32; 3] = [1, 64, 256];
 /// Keys in the memory measurement.
 const KEYS: u32 = 100_000;
 
-/// The requests that are measured: method, query, what they are called.
+/// The requests to measure: method, query and label.
 const REQUESTS: [(&str, &str, &str); 3] = [
     ("PUT", "", "PUT"),
     ("GET", "", "GET"),
@@ -49,7 +50,7 @@ pub(crate) fn fill(address: SocketAddr, keys: u32) -> anyhow::Result<()> {
     })
 }
 
-/// One kind of request to both, on fresh data; and the memory of each before.
+/// Measures one kind of request on fresh Berth and etcd members. Also returns their idle memory.
 fn compare(
     berth: &Berth,
     operation: (&str, &str),
@@ -92,15 +93,15 @@ pub(crate) fn run() -> anyhow::Result<()> {
     memory(&berth, idle)
 }
 
-/// Watchers of one key, and writes whose events have not reached all of them.
+/// Fan-out cases: the number of watchers of one key, and the maximum undelivered writes.
 const FAN_OUTS: [(usize, u64); 5] = [(1, 1), (10, 1), (10, 16), (1_000, 16), (5_000, 16)];
 
-/// Only the events to many watchers.
+/// Runs only the watch fan-out benchmark.
 pub(crate) fn watches() -> anyhow::Result<()> {
     fan_out(&Berth::new(crate::berth_program()?))
 }
 
-/// Events to few and to many watchers, each side's better run of two.
+/// Measures event delivery to few and many watchers, keeping each server's better of two runs.
 fn fan_out(berth: &Berth) -> anyhow::Result<()> {
     let mut rows = Vec::new();
     for (count, window) in FAN_OUTS {

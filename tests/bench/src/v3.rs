@@ -19,9 +19,9 @@ use crate::stats::{
 const CONNECTIONS: &str = "64";
 const VALUE: [u8; 64] = [b'v'; 64];
 const KEYS: usize = 100_000;
-/// Of each load; the best one counts.
+/// Rounds per load; the best one is reported.
 const ROUNDS: usize = 5;
-/// How often a leader is killed, and how long one write may take then before the next member is asked.
+/// How many times the leader is killed, and the timeout for one write before trying the next member.
 const KILLS: usize = 9;
 const WRITE_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -37,7 +37,7 @@ const ROWS: [&str; 9] = [
     "ms without a write after the leader's death, median",
 ];
 
-/// A member alone, which ends when this is dropped.
+/// A single-member server, stopped on drop.
 struct SingleMember {
     address: SocketAddr,
     process: u32,
@@ -48,19 +48,19 @@ struct SingleMember {
 /// Berth or a release of etcd.
 struct Contender {
     name: String,
-    /// A member for each load of [`LOADS`], and the figures of its best round.
+    /// One member per entry of [`LOADS`], with the results of its best round.
     loaded: Vec<(SingleMember, Vec<f64>)>,
-    /// The rows behind those of the loads.
+    /// The memory and downtime results, which follow the load rows.
     others: Vec<f64>,
 }
 
-/// One round of a load. The first of its figures is a rate.
+/// Runs one round of a load. The first result is a rate.
 type Load = fn(&SingleMember) -> anyhow::Result<Vec<f64>>;
 
 const LOADS: [Load; 3] = [ranges, puts, events];
 
 impl Contender {
-    /// Takes the figures that do not depend on the machine's speed, and starts the members for the others.
+    /// Takes the measurements that do not depend on machine speed, and starts members for the rest.
     fn new(
         name: String,
         start: impl Fn(Scratch) -> SingleMember,
@@ -113,7 +113,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
         start,
         etcd_downtime()?,
     )?);
-    // In turns, since the speed of a shared machine changes from minute to minute.
+    // Interleave the servers, because a shared machine's speed varies from minute to minute.
     for (at, load) in LOADS.iter().enumerate() {
         for _ in 0..rounds(ROUNDS) {
             for (member, best) in all.iter_mut().map(|contender| &mut contender.loaded[at]) {
@@ -180,7 +180,7 @@ fn put(key: String) -> PutRequest {
     }
 }
 
-/// Requests a second, and the server's processor time for each.
+/// Measures requests per second and the server's CPU time per request.
 fn requests(member: &SingleMember, method: &str, request: &impl Message) -> anyhow::Result<Vec<f64>> {
     let (address, process, body) = (member.address, member.process, member.scratch.join("request"));
     std::fs::write(&body, berth_grpc::framed(request))?;
@@ -207,7 +207,7 @@ fn requests(member: &SingleMember, method: &str, request: &impl Message) -> anyh
     Ok(vec![done / time, cpu * 1e6 / done])
 }
 
-/// The calls of a method that have succeeded. h2load does not look at gRPC's status.
+/// The number of successful calls of a method, from the server's metrics, because h2load ignores the gRPC status.
 fn successful_calls(address: SocketAddr, method: &str) -> anyhow::Result<f64> {
     let page = berth_harness::request(address, "GET", "/metrics", &[], b"")?.text();
     let name = format!("grpc_server_handled_total{{grpc_code=\"OK\",grpc_method=\"{method}\",");

@@ -1,5 +1,5 @@
-//! What the simulator and the tests of real processes share: the check whether answers could have come from one
-//! register, the rules of etcd's v3 API, and a seeded generator.
+//! Shared by the simulator and the multi-process tests: a register linearizability checker, checks of etcd's
+//! v3 guarantees, and a seeded PRNG.
 #![forbid(unsafe_code)]
 
 pub mod prng;

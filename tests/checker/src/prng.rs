@@ -1,4 +1,4 @@
-//! A small seeded generator, in integers only, so that a seed means the same on every machine.
+//! A small seeded PRNG. It uses only integers, so a seed gives the same sequence on every machine.
 
 /// The xoshiro256** generator (Blackman, Vigna: "Scrambled linear pseudorandom number generators", 2021).
 #[derive(Clone, Debug)]
@@ -6,11 +6,12 @@ pub struct Prng {
     state: [u64; 4],
 }
 
-/// What chances are counted in: so many out of this.
+/// The denominator of probabilities: this value means 100 %.
 pub const PROBABILITY_SCALE: u64 = 10_000;
 
 impl Prng {
-    /// The generator of one concern. Each concern has its own, so that more draws of one do not move the others.
+    /// Creates the generator for a named stream. Streams are independent, so extra draws from one do not
+    /// affect the others.
     pub fn new(seed: u64, stream: &str) -> Prng {
         let mut expander = seed;
         for byte in stream.bytes() {
@@ -30,33 +31,33 @@ impl Prng {
         result
     }
 
-    /// A number below `bound`; 0 if the bound is 0. The slight bias of the remainder does not matter here.
+    /// A number below `bound`, or 0 if `bound` is 0. The slight modulo bias does not matter here.
     pub fn below(&mut self, bound: u64) -> u64 {
         self.next_u64() % bound.max(1)
     }
 
-    /// A number of `low..=high`.
+    /// A number in `low..=high`.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.below(high.saturating_sub(low) + 1)
     }
 
-    /// True in `chance` of [`PROBABILITY_SCALE`] cases.
+    /// True with probability `chance` / [`PROBABILITY_SCALE`].
     pub fn chance(&mut self, chance: u64) -> bool {
         self.below(PROBABILITY_SCALE) < chance
     }
 
-    /// Heads or tails.
+    /// A fair coin flip.
     pub fn coin(&mut self) -> bool {
         self.next_u64() >> 63 == 1
     }
 
-    /// One of these.
+    /// A random element; `None` if the slice is empty.
     pub fn pick<T: Copy>(&mut self, from: &[T]) -> Option<T> {
         let at = usize::try_from(self.below(from.len() as u64)).ok()?;
         from.get(at).copied()
     }
 
-    /// A duration around `typical` with a long tail: now and then many times as much.
+    /// A duration around `typical` with a long tail: occasionally many times larger.
     pub fn long_tailed(&mut self, typical: u64) -> u64 {
         let mut scale = typical;
         while self.chance(PROBABILITY_SCALE / 5) && scale < typical.saturating_mul(64) {
@@ -72,7 +73,7 @@ fn splitmix64(state: &mut u64) -> u64 {
     mix64(*state)
 }
 
-/// A number that looks like none of its neighbours': the end of a step of SplitMix64.
+/// The SplitMix64 finalizer, which maps nearby inputs to unrelated outputs.
 pub fn mix64(word: u64) -> u64 {
     let z = (word ^ (word >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

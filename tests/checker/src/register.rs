@@ -1,113 +1,115 @@
-//! Whether the answers about one key could have come from a single register: the search of Wing and Gong ("Testing and
-//! verifying concurrent objects", 1993) with Lowe's memo of what was tried ("Testing for linearizability", 2017).
+//! Checks that one key's history is linearizable, using the search of Wing and Gong ("Testing and verifying
+//! concurrent objects", 1993) with Lowe's memoization ("Testing for linearizability", 2017).
 
 use std::collections::BTreeSet;
 
 use crate::prng::mix64;
 
-/// Steps of the search for one key. Unique values and indexes leave almost no choice, so a sound history needs little more
-/// than one step an operation; beyond this the verdict stays open, and is counted as such.
+/// Maximum search steps per key; beyond this the verdict is `Undecided`. Unique values and indexes leave
+/// almost no choice, so a valid history needs about one step per operation.
 const MAX_STEPS: u64 = 200_000;
 
-/// An operation whose client never got its answer returns here: it may have happened at any time since, or never.
+/// The return time of an operation that got no response: it may have taken effect at any time after its
+/// invocation, or never.
 pub const NEVER: u64 = u64::MAX;
 
-/// What the register holds.
+/// The register's value and modification index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RegisterValue {
     /// Values are unique numbers.
     pub value: u64,
-    /// `modifiedIndex`.
+    /// etcd's `modifiedIndex`.
     pub modified: u64,
 }
 
-/// What was asked.
+/// An operation on the register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Call {
-    /// A read that must see the newest state.
+    /// A linearizable read.
     Read,
-    /// Write, whatever is there.
+    /// An unconditional write.
     Set(u64),
-    /// Write if there is nothing.
+    /// Write only if the key does not exist.
     Create(u64),
-    /// Write if there is something.
+    /// Write only if the key exists.
     Update(u64),
-    /// Write on a condition.
+    /// Compare-and-swap.
     Swap {
-        /// What to write.
+        /// The value to write.
         value: u64,
         /// The condition.
         prev: Compare,
     },
-    /// Remove what is there.
+    /// An unconditional delete.
     Delete,
-    /// Remove on a condition.
+    /// Compare-and-delete.
     CompareDelete(Compare),
-    /// Not asked for by anybody: the time was over.
+    /// A TTL expiry, which no client requested.
     Expire,
 }
 
 /// The condition of a swap or a deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Compare {
-    /// This value is there.
+    /// The key must have this value.
     Value(u64),
-    /// What is there was written with this index.
+    /// The key must have this `modifiedIndex`.
     Index(u64),
 }
 
-/// What was answered.
+/// The result of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallResult {
-    /// A read.
+    /// A read returned this value.
     Found(RegisterValue),
-    /// There was nothing.
+    /// The key did not exist.
     Missing,
-    /// A write or removal with this index, and what was there before.
+    /// A successful write or delete.
     Done {
         /// The index of the change.
         modified: u64,
-        /// What was there before.
+        /// The previous value.
         prev: Option<RegisterValue>,
     },
     /// The condition did not hold.
     CompareFailed,
-    /// There was something already.
+    /// The key already existed.
     Exists,
 }
 
 /// One operation on the key.
 #[derive(Clone, Copy, Debug)]
 pub struct Op {
-    /// When it was asked for, in any unit.
+    /// The invocation time, in any unit.
     pub invoke: u64,
-    /// [`NEVER`] if there was no answer.
+    /// The return time; [`NEVER`] if there was no response.
     pub returned_at: u64,
-    /// What was asked.
+    /// The requested operation.
     pub call: Call,
-    /// What was answered, or would have been.
+    /// The response, or the one that the client would have received.
     pub response: CallResult,
 }
 
-/// What the search found.
+/// The result of the linearizability check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Some order explains every answer.
+    /// Some order of the operations explains every response.
     Linearizable,
-    /// None does.
+    /// No order explains all responses.
     Violation,
-    /// Too many possibilities.
+    /// The search exceeded its step limit.
     Undecided,
 }
 
-/// The register, and the index of the last change: a later one has a higher index.
+/// The register's value and the index of the last change, which later changes must exceed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct State {
     cell: Option<RegisterValue>,
     last_index: u64,
 }
 
-/// Whether some order of the operations, with each between its invocation and its return, explains every answer.
+/// Checks whether the operations can be ordered, each between its invocation and return, so that every
+/// response is explained.
 pub fn check(ops: &[Op]) -> Verdict {
     let mut ops: Vec<Op> = ops.to_vec();
     ops.sort_by_key(|op| (op.returned_at, op.invoke));
@@ -131,7 +133,7 @@ pub fn check(ops: &[Op]) -> Verdict {
 }
 
 impl Op {
-    /// The index of the change that it made.
+    /// The index of the change that the operation made, if any.
     fn change_index(&self) -> Option<u64> {
         match self.response {
             CallResult::Done { modified, .. } => Some(modified),
@@ -141,15 +143,16 @@ impl Op {
         }
     }
 
-    /// It has an answer that tells of a change.
+    /// Whether the operation is an acknowledged write or delete.
     fn is_acknowledged_change(&self) -> bool {
         self.returned_at != NEVER && self.change_index().is_some()
     }
 }
 
-/// The operations that are not placed, or some of them, in some order. What is taken out comes back in the reverse order of that.
+/// A doubly linked list of operations not yet linearized. Removed entries must be restored in reverse order
+/// (dancing links).
 struct OpList {
-    /// The neighbours of each operation; the last is the end, before the first and behind the last operation.
+    /// Each operation's links. The last entry is the sentinel, which precedes the first operation and follows the last.
     next: Vec<usize>,
     previous: Vec<usize>,
 }
@@ -193,19 +196,19 @@ impl OpList {
 }
 
 struct Search {
-    /// By return: the first that is not placed bounds what can come next.
+    /// Sorted by return time: the first one not yet linearized limits which operations can come next.
     ops: Vec<Op>,
     by_return: OpList,
     by_invocation: OpList,
-    /// Those that must be placed and changed something, by the index of that.
+    /// Acknowledged changes not yet linearized, by change index.
     by_change: OpList,
-    /// Operations with an answer that are not placed.
+    /// The number of operations with a response that are not yet linearized.
     remaining: usize,
     linearized: Vec<bool>,
-    /// The set of placed operations, as the exclusive or of what stands for each: two sets that look alike are alike, all but
-    /// certainly, and if not, a sound history would be called a violation, never the other way round.
+    /// A hash of the linearized set: the XOR of its operations' hashes. A collision is very unlikely, and
+    /// could only cause a false violation, never a false pass.
     linearized_hash: u128,
-    /// What can come next, while it is looked at.
+    /// Scratch buffer for the operations that could be linearized next.
     candidates: Vec<usize>,
     visited: BTreeSet<(u128, State)>,
 }
@@ -214,11 +217,11 @@ struct Frame {
     state: State,
     /// The next operation to try.
     next: usize,
-    /// The operation that led here.
+    /// The operation that was linearized to reach this frame.
     linearized: Option<usize>,
 }
 
-/// What stands for an operation in a set of them.
+/// An operation's 128-bit contribution to the set hash.
 fn op_hash(op: usize) -> u128 {
     let op = op as u64;
     u128::from(mix64(op + 0x9e37_79b9_7f4a_7c15)) << 64 | u128::from(mix64(!op))
@@ -249,7 +252,7 @@ impl Search {
         Verdict::Undecided
     }
 
-    /// Places the next operation that can stand here; none if all were tried.
+    /// Linearizes the next viable candidate; `None` if all have been tried.
     fn advance(&mut self, frame: &mut Frame) -> Option<Frame> {
         let first_to_return = self.by_return.iter().next()?;
         let latest = self.ops[first_to_return].returned_at;
@@ -257,7 +260,7 @@ impl Search {
         candidates.clear();
         let invoked = self.by_invocation.iter();
         candidates.extend(invoked.take_while(|op| self.ops[*op].invoke <= latest));
-        // Those that must be placed soon come first.
+        // Try the operations with the earliest return time first.
         candidates.sort_unstable();
         let next = self.try_each(&candidates, frame);
         self.candidates = candidates;
@@ -272,7 +275,7 @@ impl Search {
             return self.linearize(at, frame.state);
         }
         let first = frame.next;
-        // Behind a later change an earlier one cannot stand.
+        // Changes must be linearized in index order.
         let next_change = self
             .by_change
             .iter()
@@ -295,8 +298,8 @@ impl Search {
         None
     }
 
-    /// An operation that can stand here and changes nothing. Whatever order explains the answers, it still does so with
-    /// this operation moved here, so nothing else need be tried.
+    /// Finds a candidate that is valid now and changes nothing. Any valid order stays valid with it moved
+    /// here, so no alternative needs to be tried.
     fn find_read_only(&self, candidates: &[usize], state: State) -> Option<usize> {
         let changes_nothing = |at: &usize| {
             let op = self.ops[*at];
@@ -305,7 +308,7 @@ impl Search {
         candidates.iter().copied().find(changes_nothing)
     }
 
-    /// Places an operation; none if the same situation was tried before.
+    /// Linearizes an operation; `None` if the resulting search state was already visited.
     fn linearize(&mut self, at: usize, state: State) -> Option<Frame> {
         self.toggle_linearized(at);
         if self.visited.insert((self.linearized_hash, state)) {
@@ -342,7 +345,7 @@ impl Search {
 }
 
 impl State {
-    /// The register after an operation with this answer; none if it cannot give this answer now.
+    /// The state after an operation with this response; `None` if the response is impossible in the current state.
     fn after(self, call: Call, response: CallResult) -> Option<State> {
         match response {
             CallResult::Found(found) => (self.cell == Some(found) && call == Call::Read).then_some(self),

@@ -1,117 +1,120 @@
-//! The rules that etcd's robustness tests hold its v3 API to, for a record of what clients asked, were told and saw.
+//! Checks a recording of client calls and watch responses against the v3 guarantees from etcd's robustness tests.
 //!
-//! Revisions give the order, so nothing is searched for: the events of all watches together are the history, and every answer
-//! is replayed at its revision. Traffic is that of Kubernetes: a write compares `mod_revision`, and every value is written once.
+//! Revisions define the order, so no search is needed: the events of all watches form the history, and each
+//! response is checked at its revision. The workload is Kubernetes-style: writes compare `mod_revision`, and
+//! every value is unique.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A key with this bit is the twin of the one without. One transaction writes or deletes both.
+/// Marks a key as the twin of the key without this bit. One transaction writes or deletes both.
 pub const TWIN: u64 = 1 << 62;
 
-/// A key with this bit hangs on the lease whose id its other bits are. It is written once, and only that lease's end deletes it.
+/// Marks a key as attached to the lease whose id is in the remaining bits. It is written once, and deleted
+/// only when that lease expires.
 pub const LEASED: u64 = 1 << 61;
 
 /// The value of a key and its `mod_revision`.
 pub type Cell = (u64, i64);
 
-/// What a client asks.
+/// A client operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Call {
     /// A linearizable read.
     Get,
-    /// Writes the value, or deletes without one, if `mod_revision` is this; 0 stands for a key that is not there.
+    /// Writes the value (or deletes, for `None`) if `mod_revision` matches; 0 means that the key must not exist.
     Swap(i64, Option<u64>),
 }
 
-/// What it is told.
+/// The outcome of a call, as seen by the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallOutcome {
-    /// Nothing, or nothing certain.
+    /// No response, or an ambiguous one.
     Unknown,
     /// The call certainly had no effect.
     Rejected,
-    /// At this revision the key was so. For a swap that means that its condition did not hold.
+    /// The key's state at this revision. For a swap, this means that the comparison failed.
     Found(i64, Option<Cell>),
-    /// The swap was made, and the revision was this afterwards.
+    /// The swap succeeded, leaving the store at this revision.
     Swapped(i64),
 }
 
-/// One call. Times are in any unit, the same throughout the record.
+/// A recorded call. Times may use any unit that is consistent across the recording.
 #[derive(Clone, Copy, Debug)]
 pub struct RecordedCall {
-    /// Its key.
+    /// The target key.
     pub key: u64,
-    /// What for.
+    /// The operation.
     pub call: Call,
-    /// When it was sent.
+    /// When the request was sent.
     pub sent: u64,
-    /// When the answer came.
+    /// When the response arrived.
     pub returned_at: u64,
-    /// The answer.
+    /// The outcome of the call.
     pub outcome: CallOutcome,
 }
 
-/// An event.
+/// A watch event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// Its revision.
+    /// The event's revision.
     pub revision: i64,
-    /// Its key.
+    /// The changed key.
     pub key: u64,
-    /// None for a delete.
+    /// The new value; `None` for a delete.
     pub value: Option<u64>,
-    /// Whether `create_revision` is its own revision.
+    /// Whether the event created the key, so that `create_revision` equals its revision.
     pub is_create: bool,
-    /// `prev_kv`.
+    /// The event's `prev_kv`.
     pub previous: Option<Cell>,
 }
 
-/// One answer on a watch of all keys.
+/// One response of a watch on all keys.
 #[derive(Clone, Debug)]
 pub struct RecordedWatchResponse {
-    /// When it came.
+    /// When the response arrived.
     pub at: u64,
-    /// Its client had everything before this revision: by earlier answers, on any member, or since it asked for no more.
+    /// The first revision that the client still needed. It had received earlier ones, from any member, or had
+    /// not requested them.
     pub from: i64,
-    /// The revision in its header: the client would go on behind that.
+    /// The revision in the response header, after which the client would resume.
     pub through: i64,
-    /// None in an answer about progress.
+    /// The events; empty in a progress notification.
     pub events: Vec<Event>,
 }
 
-/// All that was recorded.
+/// A recording of all client activity.
 #[derive(Clone, Debug, Default)]
 pub struct Record {
     /// The calls.
     pub calls: Vec<RecordedCall>,
-    /// The answers on all watches. Together they have every revision.
+    /// The responses of all watches. Together they cover every revision.
     pub watch_responses: Vec<RecordedWatchResponse>,
-    /// For each lease, the time until which it has to live by the grant and the renewals that were acknowledged.
+    /// The earliest allowed expiry time of each lease, given its acknowledged grant and renewals.
     pub min_lease_expiry: BTreeMap<u64, u64>,
-    /// The highest revision that a compaction was asked for.
+    /// The highest revision for which a compaction was requested.
     pub compacted: i64,
 }
 
-/// The kinds of rules.
+/// The categories of guarantees that are checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
-    /// Events are ordered, unique, atomic, reliable, resumable and bookmarkable, and right about the key before.
+    /// Events are ordered, unique, atomic, reliable, resumable and bookmarkable, and have the correct `prev_kv`.
     Watch,
-    /// The history has every acknowledged write, and nothing that nobody asked for.
+    /// The history contains every acknowledged write, and no write that was not requested.
     History,
-    /// Answers fit the history, in the order of time.
+    /// Responses are consistent with the history and with real-time order.
     Linearizable,
-    /// No lease ends early.
+    /// No lease expires early.
     Lease,
 }
 
-/// A rule that does not hold, and how.
+/// A violated rule and a description of the violation.
 pub type RuleViolation = (Rule, String);
 
 /// The events of each revision, and when the first watcher saw them.
 type History = BTreeMap<i64, (u64, Vec<Event>)>;
 
-/// Each key after each of its changes.
+/// The state of each key after each of its changes.
 type Cells = BTreeMap<(u64, i64), Option<Cell>>;
 
 fn require(holds: bool, rule: Rule, describe: impl FnOnce() -> String) -> Result<(), RuleViolation> {
@@ -123,16 +126,16 @@ fn cell_at(cells: &Cells, key: u64, revision: i64) -> Option<Cell> {
 }
 
 impl Record {
-    /// A client was told, of a request that it sent at `sent`, that a lease lives for `ttl`.
+    /// Records an acknowledged grant or renewal, sent at `sent`, that keeps the lease alive for `ttl`.
     pub fn record_lease_renewal(&mut self, lease: u64, sent: u64, ttl: u64) {
         let until = self.min_lease_expiry.entry(lease).or_default();
         *until = (*until).max(sent + ttl);
     }
 
-    /// Checks every rule, and gives the number of revisions.
+    /// Checks every rule, and returns the number of revisions.
     ///
     /// # Errors
-    /// The first rule that does not hold.
+    /// Returns the first violation.
     pub fn check(&self) -> Result<usize, RuleViolation> {
         let history = self.history();
         let events = || history.values().flat_map(|(_, events)| events);
@@ -168,7 +171,7 @@ impl Record {
         history
     }
 
-    /// An answer has exactly the events from where its client was up to its header.
+    /// Checks that a watch response has exactly the events from the client's position through the header revision.
     fn check_watch_response(
         &self,
         response: &RecordedWatchResponse,
@@ -187,7 +190,7 @@ impl Record {
                 .map(without_previous)
                 .eq(response.events.iter().map(without_previous));
         require(is_complete, Rule::Watch, || {
-            format!("other events than there were: {response:?}")
+            format!("watch events differ from the history: {response:?}")
         })?;
         response.events.iter().try_for_each(|event| {
             let before = cell_at(cells, event.key, event.revision - 1);
@@ -200,7 +203,7 @@ impl Record {
         })
     }
 
-    /// Each revision is one swap whose condition held, or the end of a lease whose time was over.
+    /// Checks that each revision is either a swap whose comparison succeeded, or a lease expiry that was due.
     fn check_writes(&self, history: &History, cells: &Cells) -> Result<(), RuleViolation> {
         let possible = self
             .calls
@@ -219,12 +222,12 @@ impl Record {
             let twins = [(key, value), (key | TWIN, value)];
             let is_atomic = keys == twins[..if key & LEASED == 0 { 2 } else { 1 }];
             require(is_atomic, Rule::Watch, || {
-                format!("a part of a transaction: {events:?}")
+                format!("partial transaction: {events:?}")
             })?;
             if key & LEASED != 0 && value.is_none() {
                 let promised = self.min_lease_expiry.get(&(key & !LEASED)).copied().unwrap_or(0);
                 require(*first_seen >= promised, Rule::Lease, || {
-                    format!("{events:?} was seen at {first_seen}, and was to live until {promised}")
+                    format!("{events:?} was seen at {first_seen}, but its lease was valid until {promised}")
                 })?;
                 continue;
             }
@@ -232,13 +235,14 @@ impl Record {
             let was_requested =
                 possible.contains(&(key, before, value)) && value.is_none_or(|value| written.insert(value));
             require(was_requested, Rule::History, || {
-                format!("nobody asked for {events:?} after {before}")
+                format!("no client requested {events:?} after {before}")
             })?;
         }
         Ok(())
     }
 
-    /// A call that begins after another's answer is at no earlier revision, and a write at a later one.
+    /// Checks real-time order: a call sent after another's response must not see an earlier revision, and a
+    /// write must get a later one.
     fn check_order(&self) -> Result<(), RuleViolation> {
         let revision = |op: &RecordedCall| match op.outcome {
             CallOutcome::Found(revision, _) | CallOutcome::Swapped(revision) => Some(revision),
@@ -261,13 +265,13 @@ impl Record {
             require(
                 revision(op).is_none_or(|own| own >= min_revision),
                 Rule::Linearizable,
-                || format!("{op:?} began when revision {min_revision} was due"),
+                || format!("{op:?} should have had revision {min_revision} or later"),
             )
         })
     }
 }
 
-/// The delete of a key that is not there is no revision.
+/// Whether a call created a revision. Deleting a missing key does not.
 fn has_written(op: &RecordedCall) -> bool {
     matches!(op.outcome, CallOutcome::Swapped(_)) && op.call != Call::Swap(0, None)
 }
@@ -303,7 +307,7 @@ fn check_response(op: &RecordedCall, history: &History, cells: &Cells) -> Result
 mod tests {
     use super::{Call, CallOutcome, Event, LEASED, Record, RecordedCall, RecordedWatchResponse, Rule, TWIN};
 
-    /// Key 1 is made and changed, and a lease ends at the time 90.
+    /// A valid recording: key 1 is created and updated, and a lease expires at time 90.
     fn valid_record() -> Record {
         let event = |revision, key, value, previous: Option<_>| Event {
             revision,

@@ -1,8 +1,8 @@
-//! How a case is written: `=== TITLE`, then `flags:` for the command line, and parts. `--- NAME` is a file of the build, with
-//! `crlf`, `bom` or `open` (no end of its last line) behind its name; `--- $` holds lines for a shell in the folder, for what no
-//! text can be. `+++ dockerd` is what dockerd's first builder makes of it, and `+++ berth: WHY` what Berth does where that is something
-//! else. `+++ buildkit: WHY` is what BuildKit makes where it is not what Berth does. `SERVER` stands for the
-//! address of the test's own server.
+//! Case file format: `=== TITLE`, optional `flags:` for the command line, then sections. `--- NAME` is a file
+//! in the build context, optionally followed by `crlf`, `bom` or `open` (no trailing newline). `--- $` is a
+//! shell script run in the context, for setup that plain text cannot express. `+++ dockerd` is the result of
+//! dockerd's legacy builder, `+++ berth: WHY` is Berth's result if it differs, and `+++ buildkit: WHY` is
+//! BuildKit's if it differs from Berth's. `SERVER` expands to the test server's address.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -12,37 +12,37 @@ use berth_harness::run;
 
 use super::{BUILD_TIMEOUT, scratch_file};
 
-/// Stands for a reason that somebody has to write.
+/// Placeholder for a reason that a developer must fill in.
 pub(super) const UNEXPLAINED: &str = "not explained";
 
-/// What has no line in a Dockerfile: there is none, or something beside it is wrong.
+/// Errors that need no Dockerfile line number, because the Dockerfile is missing or the problem is outside it.
 const ERRORS_WITHOUT_LINE: [&str; 5] = [
     "# syntax=",
     ".dockerignore",
     "build target",
     "is a directory",
-    // The client itself says why it sends nothing.
+    // A client-side error, raised before the context is uploaded.
     "context: ",
 ];
 
-/// Who makes an image.
+/// An image builder implementation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Builder {
-    /// dockerd's first builder.
+    /// dockerd's legacy builder.
     Dockerd,
     Berth,
-    /// dockerd's second one.
+    /// dockerd's BuildKit builder.
     Buildkit,
 }
 
-/// One Dockerfile with its files, and what becomes of it.
+/// A Dockerfile, its build context and the expected results.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Case {
-    /// Remarks before it.
+    /// Comment lines preceding the case.
     comments: String,
     pub(super) title: String,
     flags: String,
-    /// Heads and texts.
+    /// Sections as (header, content) pairs.
     parts: Vec<(String, String)>,
     dockerd: String,
     berth: Option<(String, String)>,
@@ -81,7 +81,7 @@ pub(super) fn parse(text: &str) -> Vec<Case> {
                 "dockerd" => {}
                 "berth" => case.berth = result,
                 "buildkit" => case.buildkit = result,
-                other => panic!("{}: who is {other}?", case.title),
+                other => panic!("{}: unknown builder {other}", case.title),
             }
             case.parts.push((format!("+++ {who}"), String::new()));
         } else if let Some(flags) = line.strip_prefix("flags: ").filter(|_| case.parts.is_empty()) {
@@ -143,7 +143,7 @@ pub(super) fn case_file_path(name: &str) -> PathBuf {
         .join(format!("{name}.txt"))
 }
 
-/// Writes the files of a case.
+/// Writes a case's build context.
 pub(super) fn write_context(case: &Case, dir: &Path, server: &str) {
     std::fs::create_dir_all(dir).unwrap();
     for (header, text) in &case.parts {
@@ -162,7 +162,7 @@ pub(super) fn write_context(case: &Case, dir: &Path, server: &str) {
                 "crlf" => text.replace('\n', "\r\n"),
                 "bom" => format!("\u{feff}{text}"),
                 "open" => text.trim_end_matches(['\r', '\n']).to_owned(),
-                other => panic!("{}: {other} is no way to write a file", case.title),
+                other => panic!("{}: unknown file option {other}", case.title),
             };
         }
         std::fs::write(path, text).unwrap();
@@ -170,7 +170,7 @@ pub(super) fn write_context(case: &Case, dir: &Path, server: &str) {
 }
 
 impl Case {
-    /// Its title as a name of files and images.
+    /// The title as a slug for file and image names.
     pub(super) fn name(&self) -> String {
         let letter = |letter: char| {
             if letter.is_ascii_alphanumeric() {
@@ -184,7 +184,7 @@ impl Case {
         parts.join("-")
     }
 
-    /// Words for the command line; blanks are not quoted.
+    /// Command-line arguments, split on whitespace with no quoting.
     pub(super) fn flags(&self, server: &str) -> Vec<String> {
         self.flags
             .split_whitespace()
@@ -192,7 +192,7 @@ impl Case {
             .collect()
     }
 
-    /// What somebody is to make of it.
+    /// The expected result for a builder.
     pub(super) fn expected(&self, builder: Builder) -> &str {
         let berth = self
             .berth
@@ -205,7 +205,7 @@ impl Case {
         }
     }
 
-    /// Whether Berth's message names the line, if it is a failure.
+    /// Whether Berth's error message, if any, includes the Dockerfile line number.
     pub(super) fn error_has_line_number(&self) -> bool {
         let output = self.expected(Builder::Berth);
         let is_number = |text: &str| text.starts_with(|letter: char| letter.is_ascii_digit());
@@ -220,7 +220,7 @@ impl Case {
             || after.any(is_number)
     }
 
-    /// Notes what somebody has made of it.
+    /// Records a builder's result.
     pub(super) fn record(&mut self, builder: Builder, result: String) {
         let slot = match builder {
             Builder::Dockerd => {
@@ -234,7 +234,7 @@ impl Case {
         *slot = Some((why, result));
     }
 
-    /// What is no difference any more needs no explanation.
+    /// Drops builder-specific results that no longer differ.
     pub(super) fn drop_equal(&mut self) {
         let dockerd = self.dockerd.clone();
         self.berth = self.berth.take().filter(|(_, result)| *result != dockerd);

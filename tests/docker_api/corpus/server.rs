@@ -1,14 +1,14 @@
-//! A server on loopback for files that builds fetch.
+//! A loopback HTTP server for files that builds download.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Longest that it waits for a request.
+/// Timeout for reading a request.
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What is there: a path, what stands in front of the content, and the content.
+/// The served files: path, extra response headers and content.
 const FILES: [(&str, &str, &str); 4] = [
     (
         "/files/tool-1.2",
@@ -24,12 +24,12 @@ const FILES: [(&str, &str, &str); 4] = [
     ("/files/with%20blank", "", "blank\n"),
 ];
 
-/// A running server; it ends with the test.
+/// A running server. It stops when the test process exits.
 #[derive(Debug)]
 pub(crate) struct Server(SocketAddr);
 
 impl Server {
-    /// Listens in the network of the calling thread, and has more files, by their paths.
+    /// Listens in the calling thread's network namespace. `extra_files` are served in addition to `FILES`.
     pub(crate) fn start(extra_files: Vec<(String, Vec<u8>)>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();

@@ -1,4 +1,4 @@
-//! The berth binary: a client command line, a store, an engine.
+//! Runs the berth binary in tests: as a CLI client, a store or an engine.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -10,12 +10,12 @@ use crate::process::{CommandOutput, Process, run};
 use crate::scratch::Scratch;
 use crate::wait::until;
 
-/// Longest time from exec to the ready line, on a busy machine.
+/// Timeout from exec until the server logs that it is ready; allows for a busy machine.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
-/// With this variable every engine has a front, whatever the test's flags are.
+/// If this environment variable is set, every engine runs with `--privilege-split`, regardless of the test's flags.
 const FORCE_PRIVILEGE_SPLIT_ENV: &str = "BERTH_TEST_FRONT";
 const PRIVILEGE_SPLIT_FLAG: &str = "--privilege-split";
-/// Longest time of a client command.
+/// Timeout for a client command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The binary under test. Suites pass `env!("CARGO_BIN_EXE_berth")`.
@@ -25,7 +25,7 @@ pub struct Berth {
 }
 
 impl Berth {
-    /// The binary at `program`.
+    /// Uses the binary at `program`.
     #[must_use]
     pub fn new(program: impl Into<PathBuf>) -> Self {
         Self {
@@ -39,7 +39,7 @@ impl Berth {
         &self.program
     }
 
-    /// A command line with none of the caller's BERTH_* settings.
+    /// Builds a command that does not inherit the caller's `BERTH_*` settings.
     #[must_use]
     pub fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(&self.program);
@@ -51,7 +51,7 @@ impl Berth {
         command
     }
 
-    /// Runs a command line to its end.
+    /// Runs the binary with `arguments` and waits for it to exit.
     #[must_use]
     pub fn run(&self, arguments: &[&str]) -> CommandOutput {
         run(
@@ -74,7 +74,7 @@ fn wait_ready(process: &mut Process, log_offset: usize, name: &str) -> String {
     until("the server's ready line", START_TIMEOUT, || {
         let log = process.output();
         if let Some(status) = process.exit_status() {
-            panic!("the server ended with {status}:\n{log}");
+            panic!("the server exited with {status}:\n{log}");
         }
         ready_value(log.get(log_offset..)?, name)
     })
@@ -95,25 +95,25 @@ impl Store {
     /// Starts a one-member store with its data in the scratch directory and waits until it is ready.
     ///
     /// # Panics
-    /// When it does not become ready.
+    /// If the store does not become ready.
     #[must_use]
     pub fn start(berth: &Berth, scratch: &Scratch) -> Self {
         Self::start_in(berth, &scratch.join("store"), &[])
     }
 
-    /// The same with data in `data` and more flags.
+    /// Like `start`, with a custom data directory and extra flags.
     ///
     /// # Panics
-    /// When it does not become ready.
+    /// If the store does not become ready.
     #[must_use]
     pub fn start_in(berth: &Berth, data: &Path, extra_flags: &[&str]) -> Self {
         Self::start_at(berth, data, "127.0.0.1:0", extra_flags)
     }
 
-    /// The same with a client address of the caller's choice.
+    /// Like `start_in`, with a custom client listen address.
     ///
     /// # Panics
-    /// When it does not become ready.
+    /// If the store does not become ready.
     #[must_use]
     pub fn start_at(berth: &Berth, data: &Path, listen: &str, extra_flags: &[&str]) -> Self {
         let log = data.with_extension("log");
@@ -139,10 +139,10 @@ impl Store {
         Process::start(&mut command, log)
     }
 
-    /// Starts it again on the same data and the same port after [`Store::kill`] or [`Store::stop`].
+    /// Restarts the store with the same data and port after [`Store::kill`] or [`Store::stop`].
     ///
     /// # Panics
-    /// When it does not become ready.
+    /// If the store does not become ready.
     pub fn restart(&mut self) {
         let log_offset = self.process.output().len();
         self.process = Self::spawn(
@@ -155,12 +155,12 @@ impl Store {
         wait_ready(&mut self.process, log_offset, "client");
     }
 
-    /// SIGKILL.
+    /// Kills the store with SIGKILL.
     pub fn kill(&mut self) {
         self.process.kill();
     }
 
-    /// SIGTERM; the exit must be clean.
+    /// Stops the store with SIGTERM and expects a clean exit.
     ///
     /// # Panics
     /// When the exit status is not 0.
@@ -168,7 +168,7 @@ impl Store {
         let status = self.process.stop();
         assert!(
             status.success(),
-            "the store ended with {status}:\n{}",
+            "the store exited with {status}:\n{}",
             self.process.output()
         );
     }
@@ -185,13 +185,13 @@ impl Store {
         format!("http://{}", self.address)
     }
 
-    /// Its log.
+    /// The store's log output.
     #[must_use]
     pub fn log(&self) -> String {
         self.process.output()
     }
 
-    /// Its process id.
+    /// The store's PID.
     #[must_use]
     pub fn id(&self) -> u32 {
         self.process.id()
@@ -205,7 +205,7 @@ fn first_address(list: &str) -> SocketAddr {
         .unwrap_or_else(|error| panic!("not an address ({error}): {list}"))
 }
 
-/// A `berth engine` process with a bridge, table, cgroup and subnet of its own. Dropping it removes them all.
+/// A `berth engine` process with its own bridge, nftables table, cgroup and subnet, all removed on drop.
 #[derive(Debug)]
 pub struct Engine {
     berth: Berth,
@@ -220,16 +220,16 @@ impl Engine {
     /// Starts an engine and waits until it is ready.
     ///
     /// # Panics
-    /// When it does not become ready.
+    /// If the engine does not become ready.
     #[must_use]
     pub fn start(berth: &Berth, scratch: &Scratch, extra_flags: &[&str]) -> Self {
         Self::start_on(berth, scratch, &scratch.subnet(), extra_flags)
     }
 
-    /// The same with a subnet that the caller answers for.
+    /// Like `start`, with a subnet that the caller must ensure is free.
     ///
     /// # Panics
-    /// When it does not become ready.
+    /// If the engine does not become ready.
     #[must_use]
     pub fn start_on(berth: &Berth, scratch: &Scratch, subnet: &str, extra_flags: &[&str]) -> Self {
         let (name, subnet) = (scratch.name(), subnet.to_owned());
@@ -242,7 +242,7 @@ impl Engine {
             .collect();
         let path = scratch.path().to_path_buf();
         let process = Self::spawn(berth, &path, &name, &subnet, &extra_flags);
-        // One that does not become ready in time has made parts of what is to be removed.
+        // Construct the value before waiting, so that `Drop` cleans up after an engine that never becomes ready.
         let mut engine = Self {
             berth: berth.clone(),
             scratch_path: path,
@@ -278,24 +278,24 @@ impl Engine {
         Process::start(&mut command, &path.join("engine.log"))
     }
 
-    /// The socket's path.
+    /// The path of the engine's API socket.
     #[must_use]
     pub fn socket(&self) -> PathBuf {
         self.scratch_path.join("berth.sock")
     }
 
-    /// The socket as docker's `-H` takes it.
+    /// The socket URL for `docker -H`.
     #[must_use]
     pub fn host(&self) -> String {
         format!("unix://{}", self.socket().display())
     }
 
-    /// SIGKILL of the engine; its containers go on.
+    /// Kills the engine with SIGKILL; its containers keep running.
     pub fn kill(&mut self) {
         self.process.kill();
     }
 
-    /// SIGTERM; the exit must be clean.
+    /// Stops the engine with SIGTERM and expects a clean exit.
     ///
     /// # Panics
     /// When the exit status is not 0.
@@ -303,15 +303,15 @@ impl Engine {
         let status = self.process.stop();
         assert!(
             status.success(),
-            "the engine ended with {status}:\n{}",
+            "the engine exited with {status}:\n{}",
             self.process.output()
         );
     }
 
-    /// Starts it again on the same data.
+    /// Restarts the engine with the same data directory.
     ///
     /// # Panics
-    /// When it does not become ready.
+    /// If the engine does not become ready.
     pub fn restart(&mut self) {
         let log_offset = self.process.output().len();
         self.process = Self::spawn(
@@ -324,25 +324,25 @@ impl Engine {
         wait_ready(&mut self.process, log_offset, "socket");
     }
 
-    /// Its log.
+    /// The engine's log output.
     #[must_use]
     pub fn log(&self) -> String {
         self.process.output()
     }
 
-    /// Its process id.
+    /// The engine's PID.
     #[must_use]
     pub fn id(&self) -> u32 {
         self.process.id()
     }
 
-    /// What of it is on the host.
+    /// Lists the resources that this engine still has on the host.
     #[must_use]
     pub fn leftovers(&self) -> Leftovers {
         Leftovers::of(&[&self.name, &self.scratch_path.to_string_lossy()])
     }
 
-    /// Stops every container and removes everything of this engine from the host, whatever state it is in.
+    /// Stops every container and removes all of this engine's resources from the host, whatever state it is in.
     pub fn teardown(&mut self) {
         if self.process.exit_status().is_none() {
             self.process.kill();

@@ -1,4 +1,4 @@
-//! Several `berth store` processes that form one cluster, on loopback or each on a host of its own.
+//! A test cluster of `berth store` processes, on loopback or in separate network namespaces.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -14,31 +14,31 @@ use crate::process::Process;
 use crate::scratch::{Scratch, free_port};
 use crate::wait::until;
 
-/// Longest time from the start of a cluster, or of one of its members, until it serves, on a busy machine.
+/// Timeout for a cluster or member to start serving; allows for a busy machine.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
-/// Longest wait for a leader.
+/// Timeout for a leader to be elected.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
-/// Longest wait for the answer to a look at a member.
+/// Timeout for a stats or health request to a member.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
-/// With the path of an older berth in this variable, every other start of a member runs that one.
+/// If this environment variable holds the path of an older berth binary, every second member start uses it.
 const OLDER_BINARY_ENV: &str = "BERTH_TEST_OLDER";
 
-/// One member.
+/// A member of the test cluster.
 #[derive(Debug)]
 pub struct Member {
-    /// Its name.
+    /// The member's name.
     pub name: String,
-    /// Where clients reach it.
+    /// The client listen address.
     pub client: SocketAddr,
-    /// Where other members reach it.
+    /// The peer listen address.
     pub peer: SocketAddr,
-    /// Its data directory.
+    /// The data directory.
     pub data: PathBuf,
-    /// Its process runs in this network namespace.
+    /// The network namespace that the member runs in.
     namespace: Option<String>,
-    /// What it is started with beside names, places and the flags of all.
+    /// Member-specific bootstrap flags, such as `--initial-cluster`.
     bootstrap_flags: Vec<String>,
-    /// It was removed from the cluster.
+    /// Whether the member was removed from the cluster.
     removed: bool,
     log: PathBuf,
     process: Option<Process>,
@@ -47,7 +47,7 @@ pub struct Member {
 /// A cluster. Dropping it kills all members.
 #[derive(Debug)]
 pub struct Cluster {
-    /// Starts of members take them in turn.
+    /// The binaries to start members with, used round-robin.
     programs: Vec<Berth>,
     start_count: usize,
     extra_flags: Vec<String>,
@@ -55,10 +55,10 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts members on loopback and waits until they have a leader.
+    /// Starts `size` members on loopback. Does not wait for a leader.
     ///
     /// # Panics
-    /// When there is none in time.
+    /// If a member process cannot be spawned.
     #[must_use]
     pub fn start(berth: &Berth, scratch: &Scratch, size: usize, extra_flags: &[&str]) -> Self {
         let endpoints = (0..size).map(|_| {
@@ -68,10 +68,10 @@ impl Cluster {
         Self::start_at(berth, scratch, endpoints.collect(), extra_flags)
     }
 
-    /// The same with namespaces, addresses for clients and addresses for members of the caller's choice.
+    /// Like `start`, with a custom (network namespace, client address, peer address) for each member.
     ///
     /// # Panics
-    /// When there is no leader in time.
+    /// If a member process cannot be spawned.
     #[must_use]
     pub fn start_at(
         berth: &Berth,
@@ -153,19 +153,19 @@ impl Cluster {
         &self.members
     }
 
-    /// Where clients reach a member.
+    /// A member's client address.
     #[must_use]
     pub fn client(&self, index: usize) -> SocketAddr {
         self.members[index].client
     }
 
-    /// Where clients reach each of them.
+    /// The client addresses of all members.
     #[must_use]
     pub fn clients(&self) -> Vec<SocketAddr> {
         self.members.iter().map(|member| member.client).collect()
     }
 
-    /// Those that were not removed.
+    /// The indexes of the members that have not been removed.
     #[must_use]
     pub fn current_members(&self) -> Vec<usize> {
         (0..self.members.len())
@@ -173,10 +173,10 @@ impl Cluster {
             .collect()
     }
 
-    /// One request with a JSON document to a member.
+    /// Sends a request with a JSON body to a member.
     ///
     /// # Panics
-    /// When it does not answer.
+    /// If the member does not respond.
     #[must_use]
     pub fn request_json(&self, index: usize, method: &str, target: &str, body: &str) -> Response {
         let json = [("Content-Type", "application/json")];
@@ -191,10 +191,10 @@ impl Cluster {
         response.unwrap_or_else(|error| panic!("{method} {target} {body}: {error}"))
     }
 
-    /// The id of a member, as another one lists it.
+    /// Looks up the ID of member `index` in the member list served by member `via`.
     ///
     /// # Panics
-    /// When it is not listed by its name in time.
+    /// If the member's name is not listed before the timeout.
     #[must_use]
     pub fn id(&self, via: usize, index: usize) -> String {
         until("a listed member", START_TIMEOUT, || {
@@ -206,14 +206,15 @@ impl Cluster {
         })
     }
 
-    /// A place for one more member, which is not started and not known to the others.
+    /// Allocates a name and addresses for a new member without starting it or adding it to the cluster.
+    /// Returns its index.
     #[must_use]
     pub fn prepare(&mut self, scratch: &Scratch) -> usize {
         let address = || SocketAddr::from(([127, 0, 0, 1], free_port()));
         self.prepare_at(scratch, (None, address(), address()))
     }
 
-    /// The same with a namespace, an address for clients and an address for members of the caller's choice.
+    /// Like `prepare`, with a custom (network namespace, client address, peer address).
     #[must_use]
     pub fn prepare_at(
         &mut self,
@@ -236,10 +237,10 @@ impl Cluster {
         self.members.len() - 1
     }
 
-    /// Adds a member through another one, and starts it as etcd's documents say. Gives its place.
+    /// Adds a member through member `via` and starts it, following etcd's documented procedure. Returns its index.
     ///
     /// # Panics
-    /// When it is not added.
+    /// If adding the member fails.
     pub fn join(&mut self, scratch: &Scratch, via: usize) -> usize {
         let index = self.prepare(scratch);
         let body = format!("{{\"peerURLs\":[\"http://{}\"]}}", self.members[index].peer);
@@ -250,7 +251,7 @@ impl Cluster {
         index
     }
 
-    /// The members as `--initial-cluster` has them, with the name of one that has not started.
+    /// Builds the `--initial-cluster` value, filling in the name of the unstarted member `new`.
     #[must_use]
     pub fn initial_cluster(&self, via: usize, new: usize) -> String {
         let listed = self.request_json(via, "GET", "/v2/members", "").json();
@@ -265,7 +266,7 @@ impl Cluster {
         pairs.collect::<Vec<_>>().join(",")
     }
 
-    /// Starts a prepared member so that it joins.
+    /// Starts a prepared member with `--initial-cluster-state existing`.
     pub fn start_joining(&mut self, index: usize, initial: &str, extra_flags: &[&str]) {
         let flags = [
             "--initial-cluster",
@@ -278,48 +279,48 @@ impl Cluster {
         self.spawn(index);
     }
 
-    /// Waits until a member knows itself to have a vote, as its log tells.
+    /// Waits until a member's log shows that it has been promoted to voter.
     ///
     /// # Panics
-    /// When it has none in time.
+    /// If the member is not promoted before the timeout.
     pub fn wait_voter(&self, index: usize) {
-        until("a vote", START_TIMEOUT, || {
+        until("promotion to voter", START_TIMEOUT, || {
             let log = self.log(index);
             let line = log.lines().rfind(|line| line.contains("membership changed"))?;
             line.contains("learners={}").then_some(())
         });
     }
 
-    /// Another address for the other members, from the next start on.
+    /// Changes a member's peer address, effective from its next start.
     pub fn set_peer_address(&mut self, index: usize, peer: SocketAddr) {
         self.members[index].peer = peer;
     }
 
-    /// Waits until a member has ended by itself; gives its exit code and what it said.
+    /// Waits for a member to exit on its own. Returns its exit code and log.
     ///
     /// # Panics
-    /// When it does not end in time.
+    /// If the member does not exit before the timeout.
     pub fn wait_exit(&mut self, index: usize) -> (i32, String) {
         let mut process = self.members[index].process.take().expect("a running member");
         let status = process.wait(START_TIMEOUT);
         (status.code().unwrap_or(-1), self.log(index))
     }
 
-    /// The same of a member that was removed, which counts no more.
+    /// Like `wait_exit`, and also marks the member as removed from the cluster.
     ///
     /// # Panics
-    /// When it does not end in time.
+    /// If the member does not exit before the timeout.
     pub fn wait_removed(&mut self, index: usize) -> (i32, String) {
         self.members[index].removed = true;
         self.wait_exit(index)
     }
 
-    /// A member that is away was removed, and counts no more.
+    /// Marks a member that is down as removed from the cluster.
     pub fn mark_removed(&mut self, index: usize) {
         self.members[index].removed = true;
     }
 
-    /// The process ids of those that run.
+    /// The PIDs of the running members.
     #[must_use]
     pub fn pids(&self) -> Vec<u32> {
         let processes = self.members.iter().filter_map(|member| member.process.as_ref());
@@ -332,7 +333,7 @@ impl Cluster {
         std::fs::read_to_string(&self.members[index].log).unwrap_or_default()
     }
 
-    /// One short request to a member.
+    /// Sends a request with a form body to a member.
     pub fn request(&self, index: usize, method: &str, target: &str, body: &str) -> std::io::Result<Response> {
         let form = [("Content-Type", "application/x-www-form-urlencoded")];
         request_within(
@@ -345,7 +346,7 @@ impl Cluster {
         )
     }
 
-    /// What a member says about itself.
+    /// Fetches a member's `/v2/stats/self`.
     #[must_use]
     pub fn stats(&self, index: usize) -> Option<Value> {
         let response = request_within(
@@ -360,7 +361,7 @@ impl Cluster {
         serde_json::from_slice(&response.body).ok()
     }
 
-    /// The leader that a majority of the members follows, itself among them.
+    /// The index of the leader, if a majority of the members (including the leader) follows it.
     #[must_use]
     pub fn current_leader(&self) -> Option<usize> {
         let stats: Vec<Option<Value>> = (0..self.members.len())
@@ -386,7 +387,7 @@ impl Cluster {
     /// Waits for a leader.
     ///
     /// # Panics
-    /// When there is none in time.
+    /// If no leader is elected before the timeout.
     #[must_use]
     pub fn leader(&self) -> usize {
         until("a leader", LEADER_TIMEOUT, || self.current_leader())
@@ -395,7 +396,7 @@ impl Cluster {
     /// Waits until a member serves a quorum read.
     ///
     /// # Panics
-    /// When it does not in time.
+    /// If the member is not healthy before the timeout.
     pub fn wait_healthy(&self, index: usize) {
         until("a healthy member", START_TIMEOUT, || {
             let response =
@@ -404,17 +405,17 @@ impl Cluster {
         });
     }
 
-    /// The same for all of them.
+    /// Waits until all current members are healthy.
     ///
     /// # Panics
-    /// When one does not in time.
+    /// If a member is not healthy before the timeout.
     pub fn wait_all_healthy(&self) {
         self.current_members()
             .into_iter()
             .for_each(|index| self.wait_healthy(index));
     }
 
-    /// SIGKILL.
+    /// Kills a member with SIGKILL.
     ///
     /// # Panics
     /// When the member is not running.
@@ -426,16 +427,16 @@ impl Cluster {
             .kill();
     }
 
-    /// SIGTERM; the exit must be clean.
+    /// Stops a member with SIGTERM and expects a clean exit.
     ///
     /// # Panics
-    /// When the member is not running, or ends otherwise.
+    /// If the member is not running or its exit status is not 0.
     pub fn stop(&mut self, index: usize) {
         let mut process = self.members[index].process.take().expect("a running member");
         let status = process.stop();
         assert!(
             status.success(),
-            "a member ended with {status}:\n{}",
+            "a member exited with {status}:\n{}",
             process.output()
         );
     }
@@ -443,18 +444,18 @@ impl Cluster {
     /// Starts a member again with the same flags.
     ///
     /// # Panics
-    /// When it is running.
+    /// If the member is already running.
     pub fn restart(&mut self, index: usize) {
         assert!(self.members[index].process.is_none(), "the member is running");
         self.spawn(index);
     }
 
-    /// SIGSTOP.
+    /// Pauses a member with SIGSTOP.
     pub fn pause(&self, index: usize) {
         self.signal(index, Signal::SIGSTOP);
     }
 
-    /// SIGCONT.
+    /// Resumes a member with SIGCONT.
     pub fn resume(&self, index: usize) {
         self.signal(index, Signal::SIGCONT);
     }

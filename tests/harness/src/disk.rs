@@ -1,4 +1,4 @@
-//! A small disk of a test's own: ext4 on a file. Its power can be cut: what was not synced is gone.
+//! A small per-test disk: ext4 on a loop device. It can simulate a power failure, which loses unsynced data.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -9,10 +9,11 @@ use std::time::Duration;
 use crate::process::run;
 use crate::wait::until;
 
-/// Longest a command may take.
+/// Timeout for external commands.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Has ext4 take nothing more and write nothing of what it holds back: `EXT4_IOC_SHUTDOWN` without a flush of its journal.
+/// Perl script that issues `EXT4_IOC_SHUTDOWN` without a journal flush, so ext4 rejects further I/O and drops
+/// its dirty data.
 const SHUTDOWN_SCRIPT: &str =
     r#"open my $disk, "<", $ARGV[0] or die; my $how = pack("I", 2); ioctl($disk, 0x8004587D, $how) or die"#;
 
@@ -21,7 +22,7 @@ const SHUTDOWN_SCRIPT: &str =
 pub struct Disk {
     image: PathBuf,
     mount_point: PathBuf,
-    /// Power cuts so far: each life of the disk has a file of its own.
+    /// Number of power cuts so far; the disk gets a new image file after each.
     power_cuts: u32,
 }
 
@@ -35,10 +36,10 @@ fn path_str(path: &Path) -> &str {
 }
 
 impl Disk {
-    /// Makes a disk of so many MiB and mounts it at `place`, which is made.
+    /// Creates a disk of the given size in MiB and mounts it at `mount_point`, creating that directory.
     ///
     /// # Panics
-    /// When that fails; it takes root.
+    /// If formatting or mounting fails. Requires root.
     #[must_use]
     pub fn new(image: PathBuf, mount_point: PathBuf, mebibytes: u64) -> Self {
         let file = std::fs::File::create(&image).unwrap();
@@ -52,7 +53,7 @@ impl Disk {
         };
         disk.mount();
         std::fs::remove_dir(disk.mount_point.join("lost+found")).unwrap();
-        // The empty disk itself must not be lost by the first cut.
+        // Sync so that the empty file system itself survives the first power cut.
         run_ok("sync", &["-f", path_str(&disk.mount_point)]);
         disk
     }
@@ -61,7 +62,7 @@ impl Disk {
         self.image.with_extension(self.power_cuts.to_string())
     }
 
-    /// The file that the disk is in now.
+    /// The image file that currently backs the disk.
     fn current_image(&self) -> PathBuf {
         if self.power_cuts == 0 {
             self.image.clone()
@@ -82,7 +83,7 @@ impl Disk {
         );
     }
 
-    /// Every write waits from now on, until [`Self::unfreeze`].
+    /// Freezes the file system: all writes block until [`Self::unfreeze`].
     ///
     /// # Panics
     /// When the file system cannot be frozen.
@@ -90,22 +91,22 @@ impl Disk {
         run_ok("fsfreeze", &["-f", path_str(&self.mount_point)]);
     }
 
-    /// The disk writes again.
+    /// Unfreezes the file system so that writes resume.
     ///
     /// # Panics
-    /// When it did not stand still.
+    /// If the file system was not frozen.
     pub fn unfreeze(&self) {
         run_ok("fsfreeze", &["-u", path_str(&self.mount_point)]);
     }
 
-    /// Takes all the room that there is. Gives the file that has it.
+    /// Fills all free space with one file and returns its path.
     ///
     /// # Panics
-    /// When the file cannot be made.
+    /// If the file cannot be created.
     #[must_use]
     pub fn fill(&self) -> PathBuf {
         let path = self.mount_point.join("fill");
-        // In quick large pieces first, then to the last byte.
+        // Use `fallocate` in large chunks for speed, then write until the last byte is used.
         for chunk_size in ["256M", "16M", "1M", "64K"] {
             let mut size = std::fs::metadata(&path).map_or(0, |file| file.len());
             loop {
@@ -121,31 +122,32 @@ impl Disk {
         }
         let mut file = File::options().append(true).create(true).open(&path).unwrap();
         while file.write_all(&[0; 512]).is_ok() {}
-        // What is written late must have failed by now as well.
+        // Sync so that delayed writes have also failed by now.
         drop(file.sync_all());
         path
     }
 
-    /// The power goes in this moment: what was not flushed is lost, and nothing more is written. Whoever uses the disk has to
-    /// be killed before [`Self::restore_power`].
+    /// Simulates a power failure: unflushed data is lost and further writes fail. Kill all processes that use
+    /// the disk before [`Self::restore_power`].
     ///
     /// # Panics
-    /// When the file system does not do it.
+    /// If the shutdown ioctl fails.
     pub fn cut_power(&self) {
         run_ok("perl", &["-e", SHUTDOWN_SCRIPT, path_str(&self.mount_point)]);
     }
 
-    /// The power is back after [`Self::cut_power`].
+    /// Remounts the disk after [`Self::cut_power`].
     ///
     /// # Panics
     /// When the disk is still in use.
     pub fn restore_power(&self) {
-        until("the disk to be nobody's", COMMAND_TIMEOUT, || {
+        until("the disk to unmount", COMMAND_TIMEOUT, || {
             let unmounted = run(Command::new("umount").arg(&self.mount_point), COMMAND_TIMEOUT);
             (unmounted.code == 0).then_some(())
         });
-        // Namespaces that are going away may have it a little longer; mounted again now it would be the same dead one.
-        until("the last mount of the disk to go", COMMAND_TIMEOUT, || {
+        // Exiting mount namespaces may hold the mount a little longer; remounting now would reuse the
+        // shut-down file system.
+        until("the loop device to be released", COMMAND_TIMEOUT, || {
             let devices = run(
                 Command::new("losetup").arg("-j").arg(self.current_image()),
                 COMMAND_TIMEOUT,
@@ -155,15 +157,15 @@ impl Disk {
         self.mount();
     }
 
-    /// Keeps what the disk holds at this moment, which is all that was synced and maybe more, for [`Self::power_on`].
-    /// Whoever uses the disk must be stopped, and be killed before the power comes back.
+    /// Copies the disk image, which holds at least all synced data, for [`Self::power_on`]. Processes that
+    /// use the disk must be stopped now and killed before `power_on`.
     ///
     /// # Panics
     /// When the disk cannot be copied.
     pub fn power_off(&mut self) {
         let from = self.current_image();
         self.power_cuts += 1;
-        // What the file system holds back in memory is not in the file.
+        // Data that is only in the file system's cache is not in the image file.
         run_ok(
             "cp",
             &[
@@ -174,7 +176,7 @@ impl Disk {
         );
     }
 
-    /// Mounts what was kept; the file system's own journal is replayed.
+    /// Mounts the copy made by `power_off`, which replays the ext4 journal.
     ///
     /// # Panics
     /// When the disk is still in use.
@@ -193,12 +195,12 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // A test that failed may have left it standing still.
+        // A failed test may have left the file system frozen.
         run(
             Command::new("fsfreeze").args(["-u", path_str(&self.mount_point)]),
             COMMAND_TIMEOUT,
         );
-        // A process that a failed test left may still hold it; it goes when that has ended.
+        // Unmount lazily: a process left by a failed test may still use the disk.
         run(
             Command::new("umount").args(["-l", path_str(&self.mount_point)]),
             COMMAND_TIMEOUT,

@@ -1,4 +1,4 @@
-//! A DNS server that a test is itself, with SRV and A records.
+//! An in-process DNS server for tests, serving SRV and A records.
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, UdpSocket};
@@ -7,13 +7,13 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// How often the server looks whether it is to end.
+/// How often the server thread checks its stop flag.
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 const TYPE_A: u16 = 1;
 const TYPE_SRV: u16 = 33;
 
-/// A DNS server. Dropping it ends it.
+/// A test DNS server, stopped on drop.
 #[derive(Debug)]
 pub struct Dns {
     address: SocketAddr,
@@ -22,7 +22,7 @@ pub struct Dns {
     thread: Option<JoinHandle<()>>,
 }
 
-/// What a name has, by its name and type.
+/// DNS record data, keyed by name and record type.
 pub type Zone = BTreeMap<(String, u16), Vec<Vec<u8>>>;
 
 fn name_bytes(name: &str) -> Vec<u8> {
@@ -42,7 +42,7 @@ fn srv(port: u16, target: &str) -> Vec<u8> {
     data
 }
 
-/// The answer to a query of one question.
+/// Builds the response to a query with one question.
 fn build_response(zone: &Zone, query: &[u8]) -> Option<Vec<u8>> {
     let mut offset = 12;
     let mut labels = Vec::new();
@@ -63,14 +63,14 @@ fn build_response(zone: &Zone, query: &[u8]) -> Option<Vec<u8>> {
         .map_or(&[][..], Vec::as_slice);
     let known = zone.keys().any(|(known, _)| *known == name);
     let mut out = query[..2].to_vec();
-    // An answer, with authority, and recursion as it was wished; NXDOMAIN for names that are not there.
+    // Flags: response, authoritative, recursion desired and available; NXDOMAIN for unknown names.
     out.extend_from_slice(&[0x85, if known { 0x80 } else { 0x83 }]);
     out.extend_from_slice(&[0, 1]);
     out.extend_from_slice(&u16::try_from(records.len()).unwrap().to_be_bytes());
     out.extend_from_slice(&[0, 0, 0, 0]);
     out.extend_from_slice(question);
     for data in records {
-        // The name of the question, the type, IN, a minute.
+        // Record header: pointer to the question name, type, class IN, TTL of 60 s.
         out.extend_from_slice(&[0xc0, 12]);
         out.extend_from_slice(&record_type.to_be_bytes());
         out.extend_from_slice(&[0, 1, 0, 0, 0, 60]);
@@ -81,16 +81,16 @@ fn build_response(zone: &Zone, query: &[u8]) -> Option<Vec<u8>> {
 }
 
 impl Dns {
-    /// Starts it on loopback, on a free port.
+    /// Starts the server on a free loopback port.
     ///
     /// # Panics
-    /// When there is no port.
+    /// If no port is free.
     #[must_use]
     pub fn start(zone: Zone) -> Self {
         Self::start_at(SocketAddr::from(([127, 0, 0, 1], 0)), zone)
     }
 
-    /// Starts it at an address.
+    /// Starts the server on the given address.
     ///
     /// # Panics
     /// When the address is in use.
@@ -109,7 +109,7 @@ impl Dns {
                 };
                 counter.fetch_add(1, Ordering::Relaxed);
                 if let Some(response) = build_response(&zone, &query[..length]) {
-                    // Who asked may have gone.
+                    // Ignore send errors: the client may be gone.
                     drop(socket.send_to(&response, from));
                 }
             }
@@ -122,13 +122,13 @@ impl Dns {
         }
     }
 
-    /// Where it is asked.
+    /// The server's listen address.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// How often it was asked.
+    /// The number of queries received.
     #[must_use]
     pub fn query_count(&self) -> usize {
         self.query_count.load(Ordering::Relaxed)
@@ -142,11 +142,11 @@ impl Drop for Dns {
     }
 }
 
-/// SRV records of a name, all of them at `localhost`.
+/// Builds a zone with one SRV record of `name` per port, all targeting `localhost`.
 #[must_use]
 pub fn srv_zone(name: &str, ports: &[u16]) -> Zone {
     let mut zone = Zone::new();
-    // A name that members and clients, who ask their system for its address, know as well.
+    // Use `localhost` because members and clients resolve the target with the system resolver.
     let records = ports.iter().map(|port| srv(*port, "localhost."));
     zone.insert((name.to_owned(), TYPE_SRV), records.collect());
     zone.insert(("localhost".to_owned(), TYPE_A), vec![vec![127, 0, 0, 1]]);

@@ -1,4 +1,4 @@
-//! The stock docker command line clients of this machine, driven against a socket.
+//! Runs the unmodified Docker CLIs installed on this machine against a socket.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::process::{CommandOutput, run};
 
-/// Longest a docker command may take in a test.
+/// Timeout for a docker command in a test.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One docker client program pointed at one daemon.
@@ -16,12 +16,12 @@ pub struct DockerCli {
     program: PathBuf,
     host: String,
     config: PathBuf,
-    /// Its version, e.g. `20.10.24`.
+    /// The client version, e.g. `20.10.24`.
     pub version: String,
 }
 
 impl DockerCli {
-    /// A command line, not yet run.
+    /// Builds a docker command without running it.
     #[must_use]
     pub fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(&self.program);
@@ -30,7 +30,7 @@ impl DockerCli {
             .arg(&self.host)
             .args(arguments)
             .env("DOCKER_CONFIG", &self.config)
-            // A short command spends a seventh of its time on Go's collector and idle threads.
+            // Otherwise a short command spends a seventh of its time on Go's garbage collector and idle threads.
             .envs([("GOGC", "400"), ("GOMAXPROCS", "1")])
             .env_remove("DOCKER_HOST")
             .env_remove("DOCKER_CONTEXT")
@@ -39,7 +39,8 @@ impl DockerCli {
         command
     }
 
-    /// A field of a container, by its JSON pointer. For a test's own needs: it starts no client.
+    /// Reads a field of a container's inspect output by JSON pointer. Calls the API directly instead of
+    /// running the CLI.
     ///
     /// # Panics
     /// When there is no such container or field.
@@ -55,15 +56,15 @@ impl DockerCli {
         value.as_str().map_or_else(|| value.to_string(), str::to_owned)
     }
 
-    /// Runs a command line to its end.
+    /// Runs a docker command and waits for it to exit.
     pub fn run(&self, arguments: &[&str]) -> CommandOutput {
         run(&mut self.command(arguments), COMMAND_TIMEOUT)
     }
 
-    /// Runs it, expects success, and gives its standard output without the last newline.
+    /// Runs a docker command, asserts success, and returns its stdout without trailing newlines.
     ///
     /// # Panics
-    /// When it fails.
+    /// If the command fails.
     pub fn ok(&self, arguments: &[&str]) -> String {
         let finished = self.run(arguments);
         assert_eq!(
@@ -75,11 +76,10 @@ impl DockerCli {
     }
 }
 
-/// Every docker client on this machine, one for each version: one from the PATH if that has another than Debian's, which
-/// comes last.
+/// One client per Docker CLI version on this machine: other versions found in `PATH` first, Debian's last.
 ///
 /// # Panics
-/// When there is none at all.
+/// If no Docker CLI is installed.
 #[must_use]
 pub fn clients(socket: &Path, config: &Path) -> Vec<DockerCli> {
     static PROGRAMS: OnceLock<Vec<(PathBuf, String)>> = OnceLock::new();
@@ -97,7 +97,7 @@ pub fn clients(socket: &Path, config: &Path) -> Vec<DockerCli> {
     installed.iter().map(client).collect()
 }
 
-/// The clients' programs and versions.
+/// Finds the installed Docker CLIs, as (path, version).
 fn find_docker_binaries() -> Vec<(PathBuf, String)> {
     let mut installed: Vec<(PathBuf, String)> = Vec::new();
     let path = std::env::var_os("PATH").unwrap_or_default();
@@ -118,12 +118,13 @@ fn find_docker_binaries() -> Vec<(PathBuf, String)> {
             installed.push((program, version.to_owned()));
         }
     }
-    // Most tests take the first. Docker 28 starts in 23 ms and Debian's 20.10 in 38, and a run starts 6,000 clients.
+    // Put the faster client first, since most tests use only that one. Docker 28 starts in 23 ms, Debian's
+    // 20.10 in 38 ms, and a test run starts 6,000 clients.
     installed.reverse();
     installed
 }
 
-/// What `--version` prints; empty if it fails. The tests of one run share the result.
+/// The output of `--version`, or an empty string on failure. Cached across the tests of one run.
 fn version_output(program: &Path) -> String {
     let name = program.to_string_lossy().replace('/', "_");
     let cache = std::env::var_os("BERTH_TEST_CACHE").map(|dir| Path::new(&dir).join(name));
@@ -138,7 +139,7 @@ fn version_output(program: &Path) -> String {
         String::new()
     };
     if let Some(file) = cache {
-        // A link appears whole or not at all, and another test may have been faster.
+        // Cache the text as a symlink, which is created atomically. Ignore the error if another test got there first.
         drop(std::os::unix::fs::symlink(&version_text, file));
     }
     version_text

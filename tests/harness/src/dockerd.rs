@@ -1,5 +1,5 @@
-//! The real dockerd as the reference of the docker suites: one of our own in a network namespace of the calling thread,
-//! or one that is already there.
+//! The real dockerd as the reference for the Docker test suites: either a private instance in the calling
+//! thread's own network namespace, or an existing daemon.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -16,22 +16,22 @@ use crate::reference_programs::reference_command;
 use crate::scratch::Scratch;
 use crate::wait::until;
 
-/// Longest start of dockerd with its containerd on a loaded machine.
+/// Timeout for dockerd and its containerd to start on a loaded machine.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A daemon that was given has one state for all tests: they take turns.
+/// Serializes the tests that use an existing daemon, because they share its state.
 static IS_LOCKED: AtomicBool = AtomicBool::new(false);
 
-/// Longest wait for all other tests.
+/// Timeout for acquiring the daemon lock; long enough for all other tests to run first.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// The turn of a test.
+/// A guard that gives one test exclusive use of the shared daemon.
 #[derive(Debug)]
 struct DaemonLock;
 
 impl DaemonLock {
     fn acquire() -> Self {
-        until("the turn of this test", LOCK_TIMEOUT, || {
+        until("the lock on the shared daemon", LOCK_TIMEOUT, || {
             (!IS_LOCKED.swap(true, Ordering::AcqRel)).then_some(Self)
         })
     }
@@ -43,18 +43,18 @@ impl Drop for DaemonLock {
     }
 }
 
-/// Moves the calling thread, and what it will start, into a new network namespace in which only loopback is up.
+/// Moves the calling thread, and its future children, into a new network namespace with only loopback up.
 ///
 /// # Panics
-/// When that fails; it takes root.
+/// If the namespace cannot be set up. Requires root.
 pub fn enter_new_netns() {
-    unshare(CloneFlags::CLONE_NEWNET).expect("a network namespace of its own");
+    unshare(CloneFlags::CLONE_NEWNET).expect("a new network namespace");
     let mut up = Command::new("ip");
     let up = run(up.args(["link", "set", "lo", "up"]), Duration::from_secs(20));
     assert_eq!(up.code, 0, "{}", up.stderr);
 }
 
-/// A running dockerd. Dropping it removes all that it made.
+/// A running dockerd. Dropping it removes everything that it created.
 #[derive(Debug)]
 pub struct Dockerd {
     socket: PathBuf,
@@ -62,7 +62,7 @@ pub struct Dockerd {
     _lock: Option<DaemonLock>,
 }
 
-/// What only a daemon that we started has.
+/// The process, directory and cgroup of a daemon that the test started itself.
 #[derive(Debug)]
 struct SpawnedDaemon {
     process: Process,
@@ -71,12 +71,12 @@ struct SpawnedDaemon {
 }
 
 impl Dockerd {
-    /// Starts one on a scratch root, socket, containerd and cgroup of its own. The calling thread moves into a new
-    /// network namespace, in which the daemon's bridge and firewall live: what the test starts and asks from this
-    /// thread is there too, and the machine's own network is not touched.
+    /// Starts a dockerd with its own data root, socket, containerd and cgroup. The calling thread moves into
+    /// a new network namespace that holds the daemon's bridge and firewall rules. Processes and connections
+    /// from this thread use that namespace too, so the machine's network is untouched.
     ///
     /// # Panics
-    /// When it does not answer; it takes root and Debian's docker.io.
+    /// If dockerd does not respond. Requires root and Debian's docker.io.
     #[must_use]
     pub fn start(scratch: &Scratch) -> Self {
         enter_new_netns();
@@ -95,10 +95,10 @@ impl Dockerd {
             .arg(format!("--bip={}", scratch.subnet().replace(".0/", ".1/")))
             .arg("--log-level=error");
         let mut process = Process::start(&mut command, &dir.join("log"));
-        until("dockerd's answer", START_TIMEOUT, || {
+        until("dockerd to respond", START_TIMEOUT, || {
             assert!(
                 process.exit_status().is_none(),
-                "dockerd ended:\n{}",
+                "dockerd exited:\n{}",
                 process.output()
             );
             request_unix(&socket, "GET", "/_ping", &[], b"")
@@ -112,10 +112,10 @@ impl Dockerd {
         }
     }
 
-    /// Takes one that is there already, once no other test of this process uses it.
+    /// Uses an existing daemon, waiting until no other test in this process is using it.
     ///
     /// # Panics
-    /// When it has containers, images or volumes: a test removes whatever is there, so it must not be anybody's.
+    /// If the daemon has containers, images or volumes. Tests delete everything, so the daemon must not be in real use.
     #[must_use]
     pub fn use_existing(socket: &Path) -> Self {
         let lock = DaemonLock::acquire();
@@ -134,7 +134,7 @@ impl Dockerd {
         }
     }
 
-    /// The socket's path.
+    /// The path of the daemon's API socket.
     #[must_use]
     pub fn socket(&self) -> PathBuf {
         self.socket.clone()
@@ -150,14 +150,14 @@ impl Dockerd {
         ] {
             for object in list_objects(&self.socket, list) {
                 let target = format!("/{kind}/{}{flags}", object[key].as_str().unwrap_or_default());
-                // The networks that every daemon has are refused, and stay.
+                // Ignore errors: the predefined networks cannot be removed.
                 let _ = request_unix(&self.socket, "DELETE", &target, &[], b"");
             }
         }
     }
 }
 
-/// Unmounts all that a program has left in its folder.
+/// Unmounts everything that is still mounted under `dir`.
 pub fn unmount_below(dir: &Path) {
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     let below = mounts
@@ -169,7 +169,7 @@ pub fn unmount_below(dir: &Path) {
     }
 }
 
-/// The rows of a list of the API; none when the daemon does not answer.
+/// The items of an API list endpoint; empty if the daemon does not respond.
 fn list_objects(socket: &Path, list: &str) -> Vec<Value> {
     let Ok(response) = request_unix(socket, "GET", list, &[], b"") else {
         return Vec::new();
@@ -186,7 +186,7 @@ impl Drop for Dockerd {
         if spawned.process.exit_status().is_none() {
             spawned.process.signal(nix::sys::signal::Signal::SIGTERM);
             let deadline = std::time::Instant::now() + START_TIMEOUT;
-            until("dockerd's end", START_TIMEOUT + Duration::from_secs(1), || {
+            until("dockerd to exit", START_TIMEOUT + Duration::from_secs(1), || {
                 let done = spawned.process.exit_status().is_some() || std::time::Instant::now() > deadline;
                 done.then_some(())
             });
@@ -195,7 +195,7 @@ impl Drop for Dockerd {
         for entry in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
             let command = std::fs::read(entry.path().join("cmdline")).unwrap_or_default();
             let name = entry.file_name().to_string_lossy().parse::<i32>();
-            // Its containerd and the shims name the place in their arguments.
+            // The daemon's containerd and shims have its directory in their arguments.
             if let Ok(id) = name
                 && String::from_utf8_lossy(&command).contains(&dir)
             {

@@ -1,4 +1,5 @@
-//! etcd with the v2 API on: Debian's 3.4 as the reference, and a newer one as the benchmark's peer.
+//! Real etcd with the v2 API enabled: Debian's 3.4 as the test reference, and a newer version as the
+//! benchmark baseline.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -9,9 +10,9 @@ use crate::reference_programs;
 use crate::scratch::{Scratch, free_port};
 use crate::wait::until;
 
-/// Longest time from its start until it serves, on a machine whose disk is busy.
+/// Timeout for etcd to start serving; allows for a busy disk.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// The index of a fresh member at rest.
+/// The v2 index of a new member after its startup writes.
 const FIRST_INDEX: u64 = 3;
 
 /// A one-member etcd in a scratch directory.
@@ -22,19 +23,19 @@ pub struct Etcd {
 }
 
 impl Etcd {
-    /// Starts it and waits until it answers.
+    /// Starts etcd and waits until it responds.
     ///
     /// # Panics
-    /// When it does not come up.
+    /// If etcd does not start.
     #[must_use]
     pub fn start(scratch: &Scratch) -> Self {
         Self::start_at(scratch, free_port(), free_port())
     }
 
-    /// The same on ports of the caller's choice.
+    /// Like `start`, with the given client and peer ports.
     ///
     /// # Panics
-    /// When it does not come up.
+    /// If etcd does not start.
     #[must_use]
     pub fn start_at(scratch: &Scratch, client: u16, peer: u16) -> Self {
         let initial_cluster = format!("m0=http://127.0.0.1:{peer}");
@@ -42,13 +43,13 @@ impl Etcd {
         let address = SocketAddr::from(([127, 0, 0, 1], client));
         until("etcd's health", START_TIMEOUT, || {
             if let Some(status) = process.exit_status() {
-                panic!("etcd ended with {status}:\n{}", process.output());
+                panic!("etcd exited with {status}:\n{}", process.output());
             }
             let response = crate::request(address, "GET", "/health", &[], b"").ok()?;
             response.text().contains("true").then_some(())
         });
-        // Its own last write of the start, the cluster's version, comes a little after its health.
-        until("the first index of a user's write", START_TIMEOUT, || {
+        // etcd's last startup write, the cluster version, happens shortly after it reports healthy.
+        until("etcd's startup writes", START_TIMEOUT, || {
             let response = crate::request(address, "GET", "/v2/keys", &[], b"").ok()?;
             let index: u64 = response.header("x-etcd-index")?.parse().ok()?;
             (index >= FIRST_INDEX).then_some(())
@@ -56,13 +57,13 @@ impl Etcd {
         Self { process, address }
     }
 
-    /// Its client address.
+    /// etcd's client address.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Its process id.
+    /// etcd's PID.
     #[must_use]
     pub fn id(&self) -> u32 {
         self.process.id()
@@ -101,7 +102,7 @@ impl EtcdCluster {
     /// Starts the members and waits until they have a leader.
     ///
     /// # Panics
-    /// When there is none in time.
+    /// If no leader is elected before the timeout.
     #[must_use]
     pub fn start(scratch: &Scratch, size: usize) -> Self {
         let ports: Vec<(u16, u16)> = (0..size).map(|_| (free_port(), free_port())).collect();
@@ -129,13 +130,13 @@ impl EtcdCluster {
         cluster
     }
 
-    /// Where clients reach a member.
+    /// A member's client address.
     #[must_use]
     pub fn client(&self, index: usize) -> SocketAddr {
         SocketAddr::from(([127, 0, 0, 1], self.ports[index].0))
     }
 
-    /// The process ids of those that run.
+    /// The PIDs of the running members.
     #[must_use]
     pub fn pids(&self) -> Vec<u32> {
         self.members.iter().flatten().map(Process::id).collect()
@@ -144,7 +145,7 @@ impl EtcdCluster {
     /// Waits for a leader.
     ///
     /// # Panics
-    /// When there is none in time.
+    /// If no leader is elected before the timeout.
     #[must_use]
     pub fn leader(&self) -> usize {
         until("etcd's leader", Duration::from_secs(30), || {
@@ -166,7 +167,7 @@ impl EtcdCluster {
         })
     }
 
-    /// SIGKILL.
+    /// Kills a member with SIGKILL.
     ///
     /// # Panics
     /// When the member is not running.

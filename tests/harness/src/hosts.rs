@@ -1,4 +1,4 @@
-//! Hosts that run `berth dev` on its usual ports, each with a network and a name of its own.
+//! Simulated hosts that run `berth dev` on its default ports, each with its own network namespace and hostname.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -11,42 +11,43 @@ use crate::{
     Berth, CommandOutput, DockerCli, Lan, Leftovers, Process, Scratch, clients, import_app, run, until,
 };
 
-/// Longest start.
+/// Timeout for a host to start.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
-/// Longest a command may take.
+/// Timeout for a command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// One of them.
+/// A simulated host.
 #[derive(Debug)]
 struct Host {
     scratch: Scratch,
     process: Option<Process>,
 }
 
-/// Dropping them removes everything.
+/// A set of simulated hosts; all their resources are removed on drop.
 #[derive(Debug)]
 pub struct Hosts {
     berth: Berth,
     hosts: Vec<Host>,
-    /// The network between them.
+    /// The network that connects the hosts.
     pub lan: Lan,
     _scratch: Scratch,
 }
 
 impl Hosts {
-    /// Starts so many, named `host0`, `host1` and so on, each with the image `app`. No host belongs to another one.
+    /// Starts `count` hosts named `host0`, `host1` and so on, each with the image `app`. They are not joined
+    /// into a cluster.
     ///
     /// # Panics
-    /// When one does not start.
+    /// If a host does not start.
     #[must_use]
     pub fn start(berth: &Berth, count: u8) -> Self {
         Self::start_with(berth, &vec![&[][..]; usize::from(count)])
     }
 
-    /// The same with these further flags for each.
+    /// Like `start`, with a list of extra flags for each host.
     ///
     /// # Panics
-    /// When one does not start.
+    /// If a host does not start.
     #[must_use]
     pub fn start_with(berth: &Berth, flags: &[&[&str]]) -> Self {
         Self::start_all(berth, flags, false)
@@ -55,20 +56,20 @@ impl Hosts {
     /// Like [`Self::start`], with the data of each host on a tmpfs that [`Self::set_free_space`] can shrink.
     ///
     /// # Panics
-    /// When one does not start.
+    /// If a host does not start.
     #[must_use]
     pub fn start_with_disks(berth: &Berth, count: u8) -> Self {
         Self::start_all(berth, &vec![&[][..]; usize::from(count)], true)
     }
 
-    /// Resizes the disk of a host, so that it has this much free space.
+    /// Resizes a host's tmpfs to leave `mebibytes` MiB free.
     ///
     /// # Panics
-    /// When the host has no disk of its own.
+    /// If the host was not started with a tmpfs.
     pub fn set_free_space(&self, index: u8, mebibytes: u64) {
         let disk = self.path(index, "data");
         let usage = statvfs(&disk).unwrap();
-        // A page or two more than is used: the host keeps writing, and a tmpfs refuses a size below its content.
+        // Add a few spare pages: the host keeps writing, and a tmpfs cannot shrink below its current usage.
         let bytes = (usage.blocks() - usage.blocks_free() + 16) * usage.block_size() + (mebibytes << 20);
         let options = format!("size={bytes}");
         match mount(
@@ -83,7 +84,7 @@ impl Hosts {
         }
     }
 
-    /// The name of the cgroup that has the containers of a host.
+    /// The name of the parent cgroup of a host's containers.
     #[must_use]
     pub fn cgroup(&self, index: u8) -> String {
         self.host(index).scratch.name()
@@ -132,24 +133,24 @@ impl Hosts {
         &self.hosts[usize::from(index)]
     }
 
-    /// A file of a host.
+    /// The path of a file in a host's scratch directory.
     #[must_use]
     pub fn path(&self, index: u8, name: &str) -> PathBuf {
         self.host(index).scratch.join(name)
     }
 
-    /// Starts the process of a host, which is down, under this name of the machine.
+    /// Starts a stopped host with the given hostname.
     ///
     /// # Panics
-    /// When it does not become ready.
+    /// If the host does not become ready.
     pub fn start_host(&mut self, index: u8, name: &str) {
         self.start_host_with(index, name, &[]);
     }
 
-    /// The same with further flags.
+    /// Like `start_host`, with extra flags.
     ///
     /// # Panics
-    /// When it does not become ready.
+    /// If the host does not become ready.
     pub fn start_host_with(&mut self, index: u8, name: &str, flags: &[&str]) {
         let scratch = &self.host(index).scratch;
         let resource_name = scratch.name();
@@ -187,15 +188,15 @@ impl Hosts {
         });
     }
 
-    /// All later starts and commands are those of this binary.
+    /// Uses this binary for all later host starts and commands.
     pub fn install(&mut self, berth: &Berth) {
         self.berth = berth.clone();
     }
 
-    /// A host loses its power: it says nothing more, and its process and its containers end.
+    /// Simulates a power failure: isolates the host's network, then kills its process and containers.
     ///
     /// # Panics
-    /// When it is down.
+    /// If the host is not running.
     pub fn power_off(&mut self, index: u8) {
         let docker = self.docker(index).remove(0);
         let ids = docker.ok(&["ps", "-q"]);
@@ -209,7 +210,7 @@ impl Hosts {
         }
     }
 
-    /// What the process of a host has said.
+    /// A host's log output.
     #[must_use]
     pub fn log(&self, index: u8) -> String {
         std::fs::read_to_string(self.path(index, "log")).unwrap_or_default()
@@ -218,7 +219,7 @@ impl Hosts {
     /// The process of a host.
     ///
     /// # Panics
-    /// When it is down.
+    /// If the host is not running.
     pub fn process(&mut self, index: u8) -> &mut Process {
         self.hosts[usize::from(index)].process.as_mut().unwrap()
     }
@@ -230,19 +231,19 @@ impl Hosts {
         self.lan.on_host(index, || run(&mut command, COMMAND_TIMEOUT))
     }
 
-    /// Docker's clients at the own socket of a host.
+    /// Docker clients for a host's local engine socket.
     #[must_use]
     pub fn docker(&self, index: u8) -> Vec<DockerCli> {
         clients(&self.path(index, "berth.sock"), self.host(index).scratch.path())
     }
 
-    /// Docker's clients at the cluster's socket of a host.
+    /// Docker clients for a host's cluster socket.
     #[must_use]
     pub fn cluster(&self, index: u8) -> Vec<DockerCli> {
         clients(&self.path(index, "cluster.sock"), self.host(index).scratch.path())
     }
 
-    /// Makes one cluster of them all. The first three get the first members of the store.
+    /// Joins all hosts into one cluster. The first three become the initial store members.
     ///
     /// # Panics
     /// When a host does not join.
@@ -270,7 +271,7 @@ impl Drop for Hosts {
             }
             to_clean.push((u8::try_from(index).unwrap(), host.scratch.name()));
         }
-        // An engine on the same data takes everything down, also after a kill.
+        // Running an engine with `--stop-containers` on the same data cleans up everything, even after a kill.
         for (index, resource_name) in to_clean.iter().cloned() {
             let scratch = &self.host(index).scratch;
             let _ = mount(
@@ -301,7 +302,7 @@ impl Drop for Hosts {
                 .arg("--socket")
                 .arg(scratch.join("berth.sock"));
             self.lan.on_host(index, || run(&mut command, COMMAND_TIMEOUT));
-            // Only some hosts have a disk of their own.
+            // Ignore errors: only some hosts have a tmpfs.
             let _ = umount2(&scratch.join("data"), MntFlags::MNT_DETACH);
         }
         if !std::thread::panicking() {

@@ -1,4 +1,4 @@
-//! HTTP/1.1 with nothing between the test and the wire.
+//! A minimal HTTP/1.1 client that gives tests direct control over the bytes sent.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -6,15 +6,15 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
-/// Longest wait for an answer.
+/// Default timeout for a response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// An answer.
+/// An HTTP response.
 #[derive(Debug, Clone)]
 pub struct Response {
     /// The status code.
     pub status: u16,
-    /// Header names in lower case, in order.
+    /// The headers in the order received, with lower-case names.
     pub headers: Vec<(String, String)>,
     /// The body.
     pub body: Vec<u8>,
@@ -39,7 +39,7 @@ impl Response {
     /// The body as JSON.
     ///
     /// # Panics
-    /// When it is none.
+    /// If the body is not valid JSON.
     #[must_use]
     pub fn json(&self) -> serde_json::Value {
         serde_json::from_slice(&self.body)
@@ -47,7 +47,7 @@ impl Response {
     }
 }
 
-/// An open answer whose body is read piece by piece.
+/// A streaming response whose body is read chunk by chunk.
 #[derive(Debug)]
 pub struct Stream {
     reader: BufReader<TcpStream>,
@@ -57,20 +57,20 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// Sends a request and reads the head of the answer.
+    /// Sends a GET request and reads the response headers.
     ///
     /// # Panics
-    /// When there is none.
+    /// If there is no response.
     #[must_use]
     pub fn open(address: SocketAddr, target: &str) -> Self {
         Self::try_open(address, target, RESPONSE_TIMEOUT)
-            .unwrap_or_else(|error| panic!("no answer to {target}: {error}"))
+            .unwrap_or_else(|error| panic!("no response to {target}: {error}"))
     }
 
-    /// The same, with a limit on each wait.
+    /// Like `open`, but fallible and with a custom connect and read timeout.
     ///
     /// # Errors
-    /// When the connection fails or no head comes in time.
+    /// If the connection fails or the headers do not arrive in time.
     pub fn try_open(address: SocketAddr, target: &str, timeout: Duration) -> std::io::Result<Self> {
         Self::send(
             address,
@@ -79,7 +79,7 @@ impl Stream {
         )
     }
 
-    /// The same for a request with a body.
+    /// Like `try_open`, for a POST request with a body.
     pub(crate) fn post(
         address: SocketAddr,
         target: &str,
@@ -114,7 +114,7 @@ impl Stream {
 
     /// The next chunk of the body; `None` at its end.
     pub fn chunk(&mut self) -> Option<String> {
-        assert!(self.chunked, "the answer is not chunked: {:?}", self.head);
+        assert!(self.chunked, "the response is not chunked: {:?}", self.head);
         let mut size = String::new();
         self.reader.read_line(&mut size).ok()?;
         let size = usize::from_str_radix(size.trim(), 16).ok()?;
@@ -125,10 +125,10 @@ impl Stream {
     }
 }
 
-/// One request on a connection of its own. It is for the host `test` unless a header says otherwise.
+/// Sends one request on a new connection. The `Host` header defaults to `test`.
 ///
 /// # Errors
-/// When the connection fails or the answer cannot be read.
+/// If the connection fails or the response cannot be read.
 pub fn request(
     address: SocketAddr,
     method: &str,
@@ -139,10 +139,10 @@ pub fn request(
     request_within(address, method, target, headers, body, RESPONSE_TIMEOUT)
 }
 
-/// The same with a limit on the time for the connection and on each wait for more of the answer.
+/// Like `request`, with a custom connect and read timeout.
 ///
 /// # Errors
-/// When the connection fails or the answer cannot be read in time.
+/// If the connection fails or the response cannot be read in time.
 pub fn request_within(
     address: SocketAddr,
     method: &str,
@@ -156,10 +156,10 @@ pub fn request_within(
     exchange(socket, method, target, headers, body)
 }
 
-/// The same over a unix socket.
+/// Like `request`, over a Unix socket.
 ///
 /// # Errors
-/// When the connection fails or the answer cannot be read.
+/// If the connection fails or the response cannot be read.
 pub fn request_unix(
     path: &Path,
     method: &str,
@@ -170,10 +170,10 @@ pub fn request_unix(
     request_unix_within(path, method, target, headers, body, RESPONSE_TIMEOUT)
 }
 
-/// The same with a limit on each wait for more of the answer.
+/// Like `request_unix`, with a custom read timeout.
 ///
 /// # Errors
-/// When the connection fails or the answer cannot be read in time.
+/// If the connection fails or the response cannot be read in time.
 pub fn request_unix_within(
     path: &Path,
     method: &str,
@@ -187,13 +187,13 @@ pub fn request_unix_within(
     exchange(socket, method, target, headers, body)
 }
 
-/// A connection for many requests. One for each would double their cost.
+/// A keep-alive connection. Connecting for every request would double the cost.
 #[derive(Debug)]
 pub struct Connection(TcpStream);
 
 impl Connection {
     /// # Panics
-    /// When it is refused.
+    /// If the connection is refused.
     #[must_use]
     pub fn open(address: SocketAddr) -> Self {
         let socket = TcpStream::connect_timeout(&address, RESPONSE_TIMEOUT).unwrap();
@@ -234,7 +234,7 @@ fn exchange(
     }
     text.push_str("\r\n");
     socket.write_all(text.as_bytes())?;
-    // A server that refuses a large body may close before all of it is sent; its answer is still there to read.
+    // A server that rejects a large body may close before all of it is sent; its response can still be read.
     let _ = socket.write_all(body);
     read_response(socket, method)
 }

@@ -1,5 +1,5 @@
-//! A network of hosts that are network namespaces of the test's own: cut links, one-way ones too, and nothing of the
-//! machine's own network is touched.
+//! A simulated LAN whose hosts are network namespaces. Supports partitions, including one-way ones, without
+//! touching the machine's own network.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::process::Command;
@@ -8,10 +8,10 @@ use std::time::Duration;
 use crate::process::run;
 use crate::scratch::Scratch;
 
-/// Longest a command may take.
+/// Timeout for external commands.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Ports of a member on its host.
+/// A member's client and peer ports.
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
 
@@ -57,10 +57,10 @@ fn run_in_netns<T: Send>(namespace: &str, work: impl FnOnce() -> T + Send) -> T 
 }
 
 impl Lan {
-    /// Makes the bridge and so many hosts, numbered from 0.
+    /// Creates the bridge and the given number of hosts, numbered from 0.
     ///
     /// # Panics
-    /// When that fails; it takes root.
+    /// If the setup fails. Requires root.
     #[must_use]
     pub fn new(scratch: &Scratch, hosts: u8) -> Self {
         let lan = Self {
@@ -111,39 +111,39 @@ impl Lan {
         IpAddr::V4(Ipv4Addr::new(192, 0, 2, host + 1))
     }
 
-    /// Where a member of a cluster is on a host: the network namespace, and the addresses for clients and members.
+    /// The (network namespace, client address, peer address) for a store member on a host.
     #[must_use]
     pub fn member_endpoint(&self, host: u8) -> (Option<String>, SocketAddr, SocketAddr) {
         let address = |port| SocketAddr::new(self.address(host), port);
         (Some(self.host(host)), address(CLIENT_PORT), address(PEER_PORT))
     }
 
-    /// A place on every host.
+    /// The member endpoints of all hosts.
     #[must_use]
     pub fn member_endpoints(&self) -> Vec<(Option<String>, SocketAddr, SocketAddr)> {
         (0..self.hosts).map(|host| self.member_endpoint(host)).collect()
     }
 
-    /// Runs `work` on a thread that stands at the bridge, where every host is reached, whatever is cut between them.
+    /// Runs `work` on a thread in the bridge's namespace, which can reach every host regardless of partitions.
     ///
     /// # Panics
-    /// When `work` does.
+    /// If `work` panics.
     pub fn on_bridge<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
         run_in_netns(&self.bridge_namespace(), work)
     }
 
-    /// Runs `work` on a thread that stands on a host, and with it what it starts.
+    /// Runs `work` on a thread in a host's network namespace, which its child processes inherit.
     ///
     /// # Panics
-    /// When `work` does.
+    /// If `work` panics.
     pub fn on_host<T: Send>(&self, host: u8, work: impl FnOnce() -> T + Send) -> T {
         run_in_netns(&self.host(host), work)
     }
 
-    /// What `from` sends to `to` gets lost: it goes to a network card that nobody has.
+    /// Drops packets from `from` to `to`, using a static ARP entry with an unused MAC address.
     ///
     /// # Panics
-    /// When that cannot be arranged.
+    /// If the `ip` command fails.
     pub fn cut_link(&self, from: u8, to: u8) {
         let (namespace, address) = (self.host(from), self.address(to));
         let blackhole = "lladdr 02:00:00:00:00:99 nud permanent";
@@ -153,7 +153,7 @@ impl Lan {
         );
     }
 
-    /// Cuts both ways between a host and all others.
+    /// Partitions a host from all others, in both directions.
     pub fn isolate(&self, host: u8) {
         for other in (0..self.hosts).filter(|other| *other != host) {
             self.cut_link(host, other);
@@ -161,10 +161,10 @@ impl Lan {
         }
     }
 
-    /// Of what a host sends, so many in a hundred packets get lost on their way to members and clients.
+    /// Drops the given percentage of a host's outgoing packets, to both members and clients.
     ///
     /// # Panics
-    /// When that cannot be arranged.
+    /// If the `iptables` command fails.
     pub fn add_packet_loss(&self, host: u8, percent: u8) {
         let namespace = self.host(host);
         let chance = f64::from(percent) / 100.0;
@@ -176,10 +176,10 @@ impl Lan {
         );
     }
 
-    /// What a host sends goes at so many kilobits a second, with a queue of half a second.
+    /// Limits a host's outgoing bandwidth in kbit/s, with a 500 ms queue.
     ///
     /// # Panics
-    /// When that cannot be arranged.
+    /// If the `tc` command fails.
     pub fn throttle_egress(&self, host: u8, kilobits: u32) {
         let namespace = self.host(host);
         let shape = format!("tbf rate {kilobits}kbit burst 8kb latency 500ms");
@@ -189,10 +189,10 @@ impl Lan {
         );
     }
 
-    /// What others send to a host goes at so many kilobits a second, with a queue of half a second.
+    /// Limits a host's incoming bandwidth in kbit/s, with a 500 ms queue.
     ///
     /// # Panics
-    /// When that cannot be arranged.
+    /// If the `tc` command fails.
     pub fn throttle_ingress(&self, host: u8, kilobits: u32) {
         let bridge = self.bridge_namespace();
         let shape = format!("tbf rate {kilobits}kbit burst 64kb latency 500ms");
@@ -202,10 +202,10 @@ impl Lan {
         );
     }
 
-    /// A host's link loses nothing and is fast again.
+    /// Removes packet loss and egress throttling from a host's link.
     pub fn restore_link(&self, host: u8) {
         let namespace = self.host(host);
-        // One of the two may never have been made worse.
+        // Ignore failures: only one of the two faults may have been injected.
         for line in [
             format!("tc -n {namespace} qdisc del dev eth0 root"),
             format!("ip netns exec {namespace} iptables -F OUTPUT"),
@@ -216,10 +216,11 @@ impl Lan {
         }
     }
 
-    /// Nothing is cut any more.
+    /// Removes all partitions.
     pub fn heal(&self) {
         for from in 0..self.hosts {
-            // It fails when traffic brings entries back as fast as they go. Those are right.
+            // The flush fails if traffic recreates ARP entries as fast as they are removed. That is harmless:
+            // the new entries are correct.
             let arguments = format!("-n {} neigh flush dev eth0 nud all", self.host(from));
             run(
                 Command::new("ip").args(arguments.split_whitespace()),
@@ -233,7 +234,7 @@ impl Drop for Lan {
     fn drop(&mut self) {
         let hosts = (0..self.hosts).map(|host| self.host(host));
         for namespace in hosts.chain([self.bridge_namespace()]) {
-            // What `ip netns del` does.
+            // Equivalent to `ip netns del`.
             let path = format!("/run/netns/{namespace}");
             let _ = nix::mount::umount2(path.as_str(), nix::mount::MntFlags::MNT_DETACH);
             let _ = std::fs::remove_file(path);

@@ -1,15 +1,15 @@
-//! What an engine could leave on the host: interfaces, mounts, cgroups, nft tables, processes.
+//! Detects resources that an engine leaked on the host: interfaces, mounts, cgroups, nftables tables and processes.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-/// A listing of everything on the host that carries a name.
+/// The host resources that match any of a test's names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leftovers(pub BTreeSet<String>);
 
 impl Leftovers {
-    /// Looks for `names` (bridge, table, cgroup parent, scratch directory) everywhere.
+    /// Finds all host resources that mention one of `names` (bridge, table, cgroup parent, scratch directory).
     #[must_use]
     pub fn of(names: &[&str]) -> Self {
         let mut found = BTreeSet::new();
@@ -42,7 +42,7 @@ impl Leftovers {
         let tables = std::process::Command::new("/usr/sbin/nft")
             .args(["list", "tables"])
             .output()
-            .expect("a look for leftovers needs Debian's nftables");
+            .expect("the leak check needs Debian's nftables");
         for line in String::from_utf8_lossy(&tables.stdout).lines() {
             record("nft", line);
         }
@@ -50,7 +50,7 @@ impl Leftovers {
     }
 
     /// # Panics
-    /// When anything is there.
+    /// If any resource has leaked.
     pub fn expect_none(&self) {
         assert!(
             self.0.is_empty(),
@@ -64,7 +64,8 @@ fn walk_cgroups(dir: &Path, depth: u32, record: &mut impl FnMut(&str, &str)) {
     for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             record("cgroup", &entry.path().to_string_lossy());
-            // A directory has two links, and one more for each subdirectory. Most cgroups have none, and dozens of files.
+            // Skip leaf cgroups (link count 2, so no subdirectories): most cgroups are leaves, and each has
+            // dozens of files.
             if depth > 0 && entry.metadata().is_ok_and(|metadata| metadata.nlink() != 2) {
                 walk_cgroups(&entry.path(), depth - 1, record);
             }

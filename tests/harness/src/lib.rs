@@ -1,7 +1,7 @@
-//! What every black-box suite stands on: scratch places, processes that end, plain HTTP, real clients, and a look
-//! for what was left behind. Nothing here knows Berth's code; it starts the binary and talks to it.
+//! Harness for all black-box test suites: scratch directories, process management, a minimal HTTP client,
+//! real clients and leak checks. It does not depend on Berth's code; it only runs the binary and talks to it.
 #![forbid(unsafe_code)]
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on says so by a panic")]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod berth;
 mod cluster;
@@ -47,13 +47,13 @@ pub use scratch::{Scratch, free_port};
 pub use v3::{V3, V3Stream, base64, decode_int64, decode_text};
 pub use wait::{eventually, until};
 
-/// Whether the long tests go to their full numbers: with `BERTH_TEST_FULL=1` in the environment.
+/// Whether `BERTH_TEST_FULL=1` is set, which runs the long tests at full size.
 #[must_use]
 pub fn is_full_run() -> bool {
     std::env::var_os("BERTH_TEST_FULL").is_some_and(|value| value == "1")
 }
 
-/// How many rounds a long test has: `whole` with `BERTH_TEST_FULL=1`, `short` otherwise.
+/// The number of rounds for a long test: `long` with `BERTH_TEST_FULL=1`, otherwise `short`.
 #[must_use]
 pub fn rounds<T>(short: T, long: T) -> T {
     if is_full_run() { long } else { short }
@@ -61,7 +61,7 @@ pub fn rounds<T>(short: T, long: T) -> T {
 
 /// Reports that the test, or a part of it, does not run. `cargo xtask test` then counts it as skipped.
 pub fn skip(reason: &str) {
-    // Not through the macros, whose output `cargo test` hides.
+    // Write to stderr directly, because `cargo test` captures the output of `eprintln!`.
     let line = format!("\nskipped: {reason}\n");
     std::io::Write::write_all(&mut std::io::stderr(), line.as_bytes()).unwrap();
 }
@@ -69,9 +69,9 @@ pub fn skip(reason: &str) {
 /// The seed of a random test: `BERTH_FAULT_SEED` if it is set, a new one in the full run, and otherwise `fixed`.
 ///
 /// # Panics
-/// When the variable is not a number.
+/// If `BERTH_FAULT_SEED` is not a number.
 #[must_use]
-#[allow(clippy::print_stdout, reason = "it is shown when the test fails")]
+#[allow(clippy::print_stdout, reason = "the seed is shown when the test fails")]
 pub fn seed(fixed: u64) -> u64 {
     let from_env = std::env::var("BERTH_FAULT_SEED").map(|text| text.parse().unwrap());
     let seed = from_env.unwrap_or_else(|_| rounds(fixed, fastrand::u64(..)));
@@ -79,13 +79,13 @@ pub fn seed(fixed: u64) -> u64 {
     seed
 }
 
-/// Tests that make namespaces, mounts and cgroups cannot run otherwise; they say so and fail.
+/// Fails the test unless it runs as root, which creating namespaces, mounts and cgroups requires.
 ///
 /// # Panics
 /// When the test does not run as root.
 pub fn need_root() {
     assert!(
         nix::unistd::geteuid().is_root(),
-        "this test makes namespaces, mounts and cgroups: run it as root"
+        "this test creates namespaces, mounts and cgroups: run it as root"
     );
 }

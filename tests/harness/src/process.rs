@@ -1,4 +1,4 @@
-//! Processes that a test starts and that end with it.
+//! Child processes that are killed when their test ends.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -10,10 +10,10 @@ use nix::unistd::Pid;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{PidfdFlags, pidfd_open};
 
-/// How long a process may take to end after SIGTERM before the test fails it.
+/// How long a process may take to exit after SIGTERM before the test fails.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What is shown of a process when its test fails.
+/// Number of trailing output lines of a process to print when its test fails.
 const OUTPUT_TAIL_LINES: usize = 40;
 
 /// A running process whose output goes to a file. Dropping it kills it.
@@ -48,13 +48,13 @@ impl Process {
         self.child.id()
     }
 
-    /// What it has printed so far.
+    /// The process's output so far.
     #[must_use]
     pub fn output(&self) -> String {
         std::fs::read_to_string(&self.output).unwrap_or_default()
     }
 
-    /// The exit status if it has ended.
+    /// The exit status, if the process has exited.
     pub fn exit_status(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().unwrap()
     }
@@ -64,26 +64,26 @@ impl Process {
         let _ = kill(Pid::from_raw(self.child.id().cast_signed()), signal);
     }
 
-    /// Waits for the end.
+    /// Waits for the process to exit.
     ///
     /// # Panics
-    /// When it does not end within `limit`; with its output.
+    /// If the process does not exit within `timeout`. The panic message includes its output.
     pub fn wait(&mut self, timeout: Duration) -> ExitStatus {
         assert!(
             self.exit_status().is_some() || exits_within(&self.child, timeout),
-            "process did not end; its output:\n{}",
+            "process did not exit; its output:\n{}",
             self.output()
         );
         self.child.wait().unwrap()
     }
 
-    /// SIGTERM, then wait.
+    /// Sends SIGTERM and waits for the process to exit.
     pub fn stop(&mut self) -> ExitStatus {
         self.signal(Signal::SIGTERM);
         self.wait(STOP_TIMEOUT)
     }
 
-    /// SIGKILL, then wait.
+    /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(&mut self) {
         self.signal(Signal::SIGKILL);
         self.wait(STOP_TIMEOUT);
@@ -91,13 +91,16 @@ impl Process {
 }
 
 impl Drop for Process {
-    #[allow(clippy::print_stdout, reason = "the runner shows it of tests that fail")]
+    #[allow(
+        clippy::print_stdout,
+        reason = "the test runner shows the output of failed tests"
+    )]
     fn drop(&mut self) {
         if std::thread::panicking() {
             let status = self.child.try_wait();
             let output = self.output();
             let lines: Vec<&str> = output.lines().rev().take(OUTPUT_TAIL_LINES).collect();
-            println!("process {}, {status:?}, and what it said last:", self.child.id());
+            println!("process {}, {status:?}, last output:", self.child.id());
             lines.iter().rev().for_each(|line| println!("  {line}"));
         }
         let _ = self.child.kill();
@@ -105,10 +108,10 @@ impl Drop for Process {
     }
 }
 
-/// A command's end: code (or 128 + signal) and what it printed.
+/// A finished command's exit code (or 128 + signal) and output.
 #[derive(Debug, Clone)]
 pub struct CommandOutput {
-    /// The exit code, 128 + n when signal n ended it.
+    /// The exit code, or 128 + n if killed by signal n.
     pub code: i32,
     /// Standard output.
     pub stdout: String,
@@ -117,7 +120,7 @@ pub struct CommandOutput {
 }
 
 impl CommandOutput {
-    /// The standard output without the newline at its end, after a look that the command succeeded.
+    /// Asserts that the command succeeded and returns its stdout without trailing newlines.
     ///
     /// # Panics
     /// When the command failed.
@@ -130,10 +133,10 @@ impl CommandOutput {
         self.stdout.trim_end_matches('\n')
     }
 
-    /// After a look that the command failed and said why.
+    /// Asserts that the command failed with `expected` in its stderr.
     ///
     /// # Panics
-    /// When it succeeded, or said something else.
+    /// If the command succeeded or printed a different error.
     pub fn assert_fails(&self, expected: &str) {
         assert_ne!(self.code, 0, "the command succeeded:\n{}", self.stdout);
         assert!(
@@ -144,10 +147,10 @@ impl CommandOutput {
     }
 }
 
-/// Runs `command` to its end, at most `limit`.
+/// Runs `command` and waits up to `timeout` for it to exit.
 ///
 /// # Panics
-/// When it cannot be started or takes longer.
+/// If the command cannot be started or times out.
 pub fn run(command: &mut Command, timeout: Duration) -> CommandOutput {
     let dir = tempfile::tempdir().unwrap();
     let (out, err) = (dir.path().join("out"), dir.path().join("err"));
@@ -175,7 +178,7 @@ pub fn run(command: &mut Command, timeout: Duration) -> CommandOutput {
     }
 }
 
-/// Waits for the end of a child whose status was not collected yet.
+/// Waits for an unreaped child to exit. Returns false on timeout.
 fn exits_within(child: &Child, timeout: Duration) -> bool {
     let process = pidfd_open(rustix::process::Pid::from_child(child), PidfdFlags::empty()).unwrap();
     let timeout = timeout.try_into().unwrap();

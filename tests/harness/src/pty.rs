@@ -1,4 +1,4 @@
-//! A client on a terminal of its own, as a person has it.
+//! Runs a client on a pseudo-terminal, like an interactive user.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -13,10 +13,10 @@ use nix::pty::{Winsize, openpty};
 use crate::process::run;
 use crate::wait::until;
 
-/// Longest wait for something that a terminal shows, or for a client's end.
+/// Timeout for expected terminal output or for the client to exit.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A client with its terminal. Dropping it kills the client.
+/// A client running on a pseudo-terminal; killed on drop.
 #[derive(Debug)]
 pub struct PtyClient {
     child: Child,
@@ -25,7 +25,7 @@ pub struct PtyClient {
     slave: PathBuf,
 }
 
-/// What it shows.
+/// Displays the terminal output so far.
 impl std::fmt::Display for PtyClient {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.write_str(&self.text())
@@ -36,7 +36,7 @@ impl PtyClient {
     /// Starts a client on a terminal of 31 lines and 97 columns.
     ///
     /// # Panics
-    /// When there is no terminal, or the client cannot be started.
+    /// If no pseudo-terminal can be opened or the client cannot be started.
     #[must_use]
     pub fn start(client: &Command) -> Self {
         let size = Winsize {
@@ -46,7 +46,7 @@ impl PtyClient {
             ws_ypixel: 0,
         };
         let pair = openpty(Some(&size), None).unwrap();
-        // The terminal must be the controlling one: its signals tell of a new size.
+        // It must be the controlling terminal, so that the client gets SIGWINCH on resize.
         let mut command = Command::new("setsid");
         command
             .args(["--ctty", "--wait"])
@@ -72,7 +72,7 @@ impl PtyClient {
         let (mut reader, text) = (master.try_clone().unwrap(), Arc::clone(&output));
         std::thread::spawn(move || {
             let mut buffer = [0; 4096];
-            // A terminal whose other end is closed cannot be read any more.
+            // Reading fails once the slave side of the terminal is closed.
             while let Ok(count @ 1..) = reader.read(&mut buffer) {
                 text.lock()
                     .unwrap()
@@ -87,26 +87,26 @@ impl PtyClient {
         }
     }
 
-    /// Waits until it has shown a text.
+    /// Waits until the terminal output contains `text`.
     ///
     /// # Panics
-    /// When it does not; with all that it shows.
+    /// If the text does not appear in time. The panic message includes all output.
     pub fn expect_output(&self, text: &str) {
         until(&format_args!("{text:?} on the terminal: {self}"), TIMEOUT, || {
             self.text().contains(text).then_some(())
         });
     }
 
-    /// All that it has shown so far.
+    /// All terminal output so far.
     ///
     /// # Panics
-    /// When a reader has panicked.
+    /// If the reader thread has panicked.
     #[must_use]
     pub fn text(&self) -> String {
         self.output.lock().unwrap().clone()
     }
 
-    /// Presses keys.
+    /// Sends `text` to the terminal as keystrokes.
     ///
     /// # Panics
     /// When the terminal is closed.
@@ -114,10 +114,10 @@ impl PtyClient {
         self.master.write_all(text.as_bytes()).unwrap();
     }
 
-    /// The terminal's window changes; the kernel tells the client by a signal.
+    /// Resizes the terminal, which sends SIGWINCH to the client.
     ///
     /// # Panics
-    /// When that cannot be arranged.
+    /// If `stty` fails.
     pub fn resize(&self, rows: u16, columns: u16) {
         let (rows, columns) = (rows.to_string(), columns.to_string());
         let mut stty = Command::new("stty");
@@ -127,13 +127,13 @@ impl PtyClient {
         run(&mut stty, TIMEOUT).ok();
     }
 
-    /// The client's exit code, when it has ended.
+    /// Waits for the client to exit and returns its exit code.
     ///
     /// # Panics
-    /// When it does not end.
+    /// If the client does not exit in time.
     #[must_use]
     pub fn exit_code(mut self) -> i32 {
-        let status = until("the client's end", TIMEOUT, || self.child.try_wait().unwrap());
+        let status = until("the client to exit", TIMEOUT, || self.child.try_wait().unwrap());
         status.code().unwrap_or(-1)
     }
 }

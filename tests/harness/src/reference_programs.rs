@@ -1,4 +1,5 @@
-//! The real programs beside which Berth is tested and measured: those of this host, or of a folder with newer packages.
+//! The reference programs (such as etcd and dockerd) that Berth is tested and benchmarked against, taken from
+//! this host or from a directory of newer packages.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -9,19 +10,21 @@ use crate::process::run;
 
 static PACKAGE_ROOT: OnceLock<PathBuf> = OnceLock::new();
 
-/// Shows a program the folder's `/usr` in the place of the host's, since it needs its libraries. In a network of its own it also
-/// gets the `/sys` of that, where dockerd waits for files of its bridges; elsewhere the kernel refuses a second one.
+/// Bind-mounts the package root's `/usr` over the host's, so that the program finds its libraries. In a
+/// private network namespace it also mounts a fresh `/sys`, where dockerd waits for its bridges' files;
+/// elsewhere the kernel rejects that mount.
 const MOUNT_SCRIPT: &str = "mount --rbind /sys/fs/cgroup \"$0\" \
                       && { mount -t sysfs sysfs /sys 2>/dev/null && mount --move \"$0\" /sys/fs/cgroup || umount -l \"$0\"; }
                       mount --bind \"$0\" /usr && exec \"$@\"";
 
-/// From now on peers are those of a folder into which `tests/clients/debian13.sh --whole` has unpacked packages.
+/// Takes reference programs from a directory into which `tests/clients/debian13.sh --whole` has unpacked packages.
 pub fn set_reference_root(dir: PathBuf) {
-    // Who said it first is heard.
+    // The first call wins.
     let _ = PACKAGE_ROOT.set(dir);
 }
 
-/// A command line of a peer, by the path that it has once its package is installed. Its process is the peer's own.
+/// Builds a command for a reference program, given its installed path. The wrapper uses `exec`, so the PID is
+/// the program's own.
 #[must_use]
 pub fn reference_command(program: impl AsRef<Path>) -> Command {
     let Some(dir) = PACKAGE_ROOT.get() else {
@@ -35,7 +38,8 @@ pub fn reference_command(program: impl AsRef<Path>) -> Command {
     command
 }
 
-/// The place of a client among the peers. It runs on the host's libraries, so that its start costs what it costs users.
+/// The path of a reference client binary. It runs unwrapped on the host's libraries, so that its startup time
+/// is realistic.
 #[must_use]
 pub fn reference_client_path(path: &str) -> PathBuf {
     let path = Path::new(path);
@@ -45,10 +49,10 @@ pub fn reference_client_path(path: &str) -> PathBuf {
     }
 }
 
-/// The version that a peer prints of itself, without what Debian adds.
+/// The version that a reference program prints, without Debian's suffix.
 ///
 /// # Panics
-/// When it prints none.
+/// If the program prints no version.
 #[must_use]
 pub fn reference_version(program: &str) -> String {
     let output = run(

@@ -1,5 +1,5 @@
-//! Debian's registry of images, and a gate in front of it that does what registries and the way to them do: want tokens,
-//! send elsewhere, break off.
+//! Debian's `docker-registry`, and a proxy in front of it that simulates token authentication, redirects and
+//! interrupted downloads.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -13,13 +13,13 @@ use crate::process::Process;
 use crate::scratch::{Scratch, free_port};
 use crate::wait::until;
 
-/// Longest a registry takes to answer after its start.
+/// Timeout for the registry to start listening.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The token that the gate gives and takes.
+/// The bearer token that the proxy issues and accepts.
 const TOKEN: &str = "a-token-of-the-gate";
 
-/// A registry with its blobs in a folder.
+/// A registry process that stores its blobs in a scratch directory.
 #[derive(Debug)]
 pub struct Registry {
     process: Process,
@@ -28,26 +28,27 @@ pub struct Registry {
 }
 
 impl Registry {
-    /// Starts one that speaks plain HTTP and lets everybody in.
+    /// Starts a registry with plain HTTP and no authentication.
     ///
     /// # Panics
-    /// When it does not answer in time.
+    /// If the registry does not start listening in time.
     #[must_use]
     pub fn start(scratch: &Scratch) -> Self {
         Self::start_with(scratch, "", "")
     }
 
-    /// The same with more settings in the section `http`, and more sections.
+    /// Like `start`, with extra settings for the config's `http` section and extra top-level sections.
     ///
     /// # Panics
-    /// When it does not answer in time.
+    /// If the registry does not start listening in time.
     #[must_use]
     pub fn start_with(scratch: &Scratch, http: &str, extra_sections: &str) -> Self {
         let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
         let config = scratch.join(&format!("registry-{}.yml", address.port()));
         let blobs = scratch.join("registry");
         let text = format!(
-            "version: 0.1\nlog: {{level: warn}}\nstorage: {{filesystem: {{rootdirectory: {}}}}}\nhttp: {{addr: '{address}'{http}}}\n{extra_sections}\n",
+            "version: 0.1\nlog: {{level: warn}}\nstorage: {{filesystem: {{rootdirectory: {}}}}}\nhttp: \
+             {{addr: '{address}'{http}}}\n{extra_sections}\n",
             blobs.display()
         );
         std::fs::write(&config, text).unwrap();
@@ -67,14 +68,14 @@ impl Registry {
         });
     }
 
-    /// Ends it at once, and starts it again at the same place.
+    /// Kills the registry and restarts it with the same address and storage.
     pub fn kill_and_restart(&mut self) {
         self.process.kill();
         self.process = serve(&self.config);
         self.wait();
     }
 
-    /// Where it listens; the beginning of its images' names.
+    /// The listen address, which is also the prefix of its image names.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
@@ -86,20 +87,20 @@ fn serve(config: &Path) -> Process {
     Process::start(command.arg("serve").arg(config), &config.with_extension("log"))
 }
 
-/// What a gate does.
+/// The behaviour that a registry proxy simulates.
 #[derive(Debug, Clone, Default)]
 pub struct ProxyRules {
-    /// Wants a token, which this user gets, or everybody without one.
+    /// Requires a bearer token, issued for this user and password, or to anyone if the inner value is `None`.
     pub token: Option<Option<(String, String)>>,
-    /// Sends those who ask for blobs, or bring some, to another address of this host.
+    /// Redirects blob downloads and uploads to another address of this host.
     pub redirects: bool,
-    /// Breaks off answers with blobs after so many bytes, as often as the second number says.
+    /// Truncates blob responses: (bytes to send, number of responses to truncate).
     pub truncate_blobs: Option<(usize, usize)>,
-    /// Answers searches with this document.
+    /// The JSON response to search requests.
     pub search_response: Option<String>,
-    /// Answers questions for blobs with this status, as it does who only lets push.
+    /// The status for blob `HEAD` requests, to simulate a push-only registry.
     pub blob_head_status: Option<u16>,
-    /// Answers everything with this status and these words.
+    /// Rejects every request with this status and message.
     pub reject_all: Option<(u16, String)>,
 }
 
@@ -107,11 +108,11 @@ pub struct ProxyRules {
 struct ProxyState {
     rules: ProxyRules,
     requests: Vec<String>,
-    /// What must never happen.
+    /// Requests that leaked credentials to a redirect target. Must stay empty.
     leaks: Vec<String>,
 }
 
-/// A gate in front of a registry.
+/// A fault-injecting HTTP proxy in front of a registry.
 #[derive(Debug)]
 pub struct RegistryProxy {
     address: SocketAddr,
@@ -119,7 +120,7 @@ pub struct RegistryProxy {
 }
 
 impl RegistryProxy {
-    /// Opens one in front of `registry`.
+    /// Starts a proxy in front of `registry`.
     ///
     /// # Panics
     /// When there is no free port.
@@ -135,28 +136,28 @@ impl RegistryProxy {
         thread::spawn(move || {
             for socket in listener.incoming().flatten() {
                 let shared_state = Arc::clone(&shared_state);
-                // A client that goes away ends its thread.
+                // Ignore errors: a client disconnect just ends its thread.
                 thread::spawn(move || drop(handle_connection(socket, address, registry, &shared_state)));
             }
         });
         Self { address, state }
     }
 
-    /// Where it listens.
+    /// The proxy's listen address.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Other rules from now on.
+    /// Replaces the proxy's rules.
     pub fn set_rules(&self, rules: ProxyRules) {
         self.state.lock().unwrap().rules = rules;
     }
 
-    /// The requests since the last time: method, path, and what part of it.
+    /// The requests since the previous call: method, path and `Range` header.
     ///
     /// # Panics
-    /// When a token or a password went where it must not.
+    /// If a token or password leaked to a redirect target.
     #[must_use]
     pub fn requests(&self) -> Vec<String> {
         let mut state = self.state.lock().unwrap();
@@ -165,7 +166,7 @@ impl RegistryProxy {
     }
 }
 
-/// A request's head.
+/// The request line and headers of an HTTP request.
 struct RequestHead {
     method: String,
     path: String,
@@ -208,7 +209,7 @@ fn write_response(socket: &mut TcpStream, status: &str, headers: &str, body: &st
     )
 }
 
-/// What the gate answers without its registry.
+/// Handles the requests that the proxy does not forward to the registry; returns `None` for the others.
 fn respond_locally(
     socket: &mut TcpStream,
     request: &RequestHead,
@@ -234,7 +235,7 @@ fn respond_locally(
     is_connect.then(|| write_response(socket, "405 Method Not Allowed", "", ""))
 }
 
-/// Deals with the one request of a connection.
+/// Handles the single request of a connection.
 fn handle_connection(
     mut socket: TcpStream,
     proxy_address: SocketAddr,
@@ -259,7 +260,7 @@ fn handle_connection(
     if let Some(result) = respond_locally(&mut socket, &request, &rules) {
         return result;
     }
-    // Whoever takes it for a proxy sends whole URLs.
+    // Clients that use this as a forward proxy send absolute URLs.
     let request_path = match request.path.strip_prefix("http://") {
         Some(url) => url.find('/').map_or("/", |slash| &url[slash..]),
         None => &request.path,
@@ -309,7 +310,8 @@ fn handle_connection(
     )
 }
 
-/// Hands on the beginning of an upload; its rest is to go to the other address.
+/// Forwards the POST that starts an upload and rewrites its `Location`, so that the upload continues at the
+/// other address.
 fn redirect_upload(
     mut socket: TcpStream,
     reader: BufReader<TcpStream>,
@@ -356,7 +358,7 @@ fn issue_token(socket: &mut TcpStream, request: &RequestHead, rules: &ProxyRules
     )
 }
 
-/// Hands a request on and brings the answer back, or the beginning of it.
+/// Forwards a request and relays the response, truncated to `limit` bytes if set.
 fn forward(
     socket: TcpStream,
     reader: BufReader<TcpStream>,
@@ -378,7 +380,7 @@ fn forward(
     socket.shutdown(Shutdown::Both)
 }
 
-/// Sends a request to the registry, whose answer is to be read from the connection.
+/// Sends a request to the registry and returns the connection to read the response from.
 fn send_upstream(
     mut reader: BufReader<TcpStream>,
     request: &RequestHead,
@@ -392,7 +394,7 @@ fn send_upstream(
         request.method
     )?;
     for (name, value) in &request.headers {
-        // Its own tokens mean nothing behind it.
+        // Strip the proxy's bearer token, which the registry does not know.
         let is_proxy_token = name == "authorization" && value.starts_with("Bearer ");
         if name != "connection" && !is_proxy_token {
             write!(upstream, "{name}: {value}\r\n")?;
@@ -401,7 +403,7 @@ fn send_upstream(
     write!(upstream, "\r\n")?;
     let mut upstream_writer = upstream.try_clone()?;
     thread::spawn(move || {
-        // The body, until the client or the registry has enough.
+        // Copy the request body until either side closes.
         drop(std::io::copy(&mut reader, &mut upstream_writer));
     });
     Ok(upstream)

@@ -8,17 +8,17 @@ use tar::{Builder, EntryType, Header};
 
 use crate::process::run;
 
-/// Longest time in which busybox says what it can do.
+/// Timeout for `busybox --list`.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The applets that the tests call.
+/// The busybox applets that the tests use.
 const APPLETS: &[&str] = &[
     "cat", "chmod", "dd", "echo", "env", "false", "grep", "head", "hostname", "httpd", "id", "ip", "ls",
     "mkdir", "mknod", "mount", "nc", "ping", "ps", "seq", "sh", "sleep", "sync", "tail", "touch", "true",
     "umount", "wget",
 ];
 
-/// Writes `rootfs.tar` into `folder` and returns its path.
+/// Writes `rootfs.tar` into `dir` and returns its path.
 ///
 /// # Panics
 /// When busybox is missing or the file cannot be written.
@@ -67,10 +67,10 @@ pub fn busybox_rootfs(dir: &Path) -> PathBuf {
     path
 }
 
-/// Writes `rootfs.tar` into `folder`, and has the engine at `socket` import it as `app`.
+/// Writes `rootfs.tar` into `dir` and imports it as the image `app` into the engine at `socket`.
 ///
 /// # Panics
-/// When that fails.
+/// If the import fails.
 pub fn import_app(dir: &Path, socket: &Path) {
     let archive = std::fs::read(busybox_rootfs(dir)).unwrap();
     let response =
@@ -82,7 +82,7 @@ pub fn import_app(dir: &Path, socket: &Path) {
     );
 }
 
-/// Writes `tools.tar` into `folder`: every applet of busybox, and the script `tools` under each of `names` in
+/// Writes `tools.tar` into `dir`: all busybox applets, and the script `tools` linked under each of `names` in
 /// `/usr/local/bin`.
 ///
 /// # Panics
@@ -142,7 +142,7 @@ pub fn tools_rootfs(dir: &Path, tools: &str, names: &[&str]) -> PathBuf {
     let tools = names
         .iter()
         .map(|name| (format!("usr/local/bin/{name}"), "tools"));
-    // Where scripts look for it.
+    // Link `bash` and `env` at the paths that shebang lines use.
     let tools = tools.chain([
         ("bin/bash".to_owned(), "/usr/local/bin/bash"),
         ("usr/bin/env".to_owned(), "/bin/env"),

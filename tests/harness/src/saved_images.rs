@@ -1,4 +1,4 @@
-//! Images in an archive of `docker save`: what a container of each would see, as text.
+//! Parses a `docker save` archive into a text description of each image's root file system.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -13,30 +13,30 @@ use tar::{Archive, EntryType};
 
 use crate::process::run;
 
-/// Longest time for unpacking all images of a test.
+/// Timeout for unpacking all images of a test.
 const UNPACK_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The longest content that is shown; of a longer one there is a sum.
+/// File contents up to this size are shown verbatim; larger ones as a checksum.
 const MAX_VERBATIM_BYTES: usize = 400;
 
-/// What stands for a file that a layer takes away, and for all that is below it in a directory.
+/// Whiteout markers in a layer: the prefix for a deleted file, and the name that makes a directory opaque.
 const WHITEOUT_PREFIX: &str = ".wh.";
 const OPAQUE_WHITEOUT: &str = ".wh..wh..opq";
 
-/// How a compressed layer begins.
+/// Magic bytes of a gzip-compressed layer.
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
-/// By its path, what is there.
+/// Maps each path to a description of the file.
 type FileTree = BTreeMap<String, String>;
 
-/// One image.
+/// An image from a `docker save` archive.
 #[derive(Debug)]
 pub struct SavedImage {
-    /// Its configuration document.
+    /// The image config JSON.
     pub config: Value,
-    /// The digests of its layers' archives.
+    /// The diff IDs of the image's layers.
     pub layers: Vec<String>,
-    /// By its path, each file with its kind, permissions, owner and content.
+    /// The type, mode, owner and content of each file, keyed by path.
     pub tree: FileTree,
 }
 
@@ -45,10 +45,10 @@ pub struct SavedImage {
 pub struct SavedImages(BTreeMap<String, SavedImage>);
 
 impl SavedImages {
-    /// Reads an archive; `place` is a folder that is not there yet.
+    /// Unpacks an archive into `dir`, which must not exist yet, and parses it.
     ///
     /// # Panics
-    /// When it is none that docker could load.
+    /// If the archive is not valid for `docker load`.
     #[must_use]
     pub fn read(archive: &Path, dir: &Path) -> Self {
         std::fs::create_dir(dir).unwrap();
@@ -64,7 +64,7 @@ impl SavedImages {
         for image in read_json("manifest.json").as_array().unwrap() {
             let mut tree = FileTree::new();
             for layer in image["Layers"].as_array().unwrap() {
-                // One that several images have may be a link to the first.
+                // A layer shared by several images may be a symlink to its first copy.
                 let path = dir.join(layer.as_str().unwrap()).canonicalize().unwrap();
                 let layer = layer_cache
                     .entry(path)
@@ -86,10 +86,10 @@ impl SavedImages {
         Self(images)
     }
 
-    /// The image with a name, which has a tag; some programs write the registry in front of it.
+    /// Looks up an image by `name:tag`, ignoring the registry prefix that some tools add.
     ///
     /// # Panics
-    /// When there is none.
+    /// If the archive has no such image.
     #[must_use]
     pub fn get(&self, name: &str) -> &SavedImage {
         let matches_name = |candidate: &str| {
@@ -104,7 +104,7 @@ impl SavedImages {
 }
 
 fn apply_layer(tree: &mut FileTree, layer: &FileTree) {
-    // What a layer takes away was there before it.
+    // Apply whiteouts first: they only affect lower layers.
     for path in layer.keys() {
         let (directory, name) = path.rsplit_once('/').unwrap_or_default();
         let removed = match name {
@@ -132,7 +132,7 @@ fn apply_layer(tree: &mut FileTree, layer: &FileTree) {
     }
 }
 
-/// The same archive without its compression.
+/// Returns the path of an uncompressed version of the archive, decompressing it if needed.
 fn decompressed(path: &Path) -> PathBuf {
     let mut magic = [0; 2];
     File::open(path).unwrap().read_exact(&mut magic).unwrap();
@@ -145,10 +145,7 @@ fn decompressed(path: &Path) -> PathBuf {
         .arg(path)
         .stdout(File::create(&plain).unwrap())
         .status();
-    assert!(
-        unpacked.unwrap().success(),
-        "{path:?} is not compressed as it says"
-    );
+    assert!(unpacked.unwrap().success(), "{path:?} is not valid gzip");
     plain
 }
 
@@ -176,7 +173,7 @@ fn read_layer(path: &Path) -> FileTree {
         let kind = header.entry_type();
         let description = match (kind, link) {
             (EntryType::Symlink, Some(link)) => format!("-> {link}"),
-            // It is the same file: what it was is what this is.
+            // A hard link gets the description of its target.
             (EntryType::Link, Some(link)) => {
                 let link = format!("/{}", link.trim_start_matches("./").trim_matches('/'));
                 tree.get(&link)
@@ -196,7 +193,7 @@ fn read_layer(path: &Path) -> FileTree {
     tree
 }
 
-/// A short text as it is, and anything else by its length and a sum (FNV-1a).
+/// Formats short text verbatim, and other content as its length and FNV-1a hash.
 fn describe_content(content: &[u8]) -> String {
     match std::str::from_utf8(content) {
         Ok(text) if text.len() <= MAX_VERBATIM_BYTES => format!("{text:?}"),

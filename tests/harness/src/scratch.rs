@@ -1,4 +1,4 @@
-//! A place of a test's own: a temporary directory and a short name that nothing else on the host has.
+//! Per-test resources: a temporary directory and a short name that is unique on the host.
 
 use std::net::TcpListener;
 use std::os::linux::net::SocketAddrExt;
@@ -9,19 +9,19 @@ use std::sync::{Mutex, PoisonError};
 
 use tempfile::TempDir;
 
-/// How many /24 there are for tests.
+/// Number of /24 subnets available to tests.
 const SUBNETS: u32 = 2048;
 
 static COUNT: AtomicU32 = AtomicU32::new(0);
 
-/// Ports below those that the system gives to outgoing connections: a server that is still to start, or is away for a
-/// moment, must find its own free.
+/// Test ports lie below the ephemeral range, so outgoing connections cannot take the port of a server that is
+/// starting or restarting.
 const FIRST_PORT: u16 = 11_000;
 const PORT_COUNT: u16 = 16_000;
 
 static NEXT_PORT: AtomicU16 = AtomicU16::new(0);
 
-/// One for each port that this process has taken.
+/// One abstract Unix socket, held as a lock, per port that this process has reserved.
 static RESERVED: Mutex<Vec<UnixDatagram>> = Mutex::new(Vec::new());
 
 /// A temporary directory and names for bridge, table, cgroup and subnet that no other test uses.
@@ -32,55 +32,55 @@ pub struct Scratch {
 }
 
 impl Scratch {
-    /// Makes a new place.
+    /// Creates a scratch directory in the system's temporary directory.
     ///
     /// # Panics
-    /// When the directory cannot be made.
+    /// If the directory cannot be created.
     #[must_use]
     pub fn new() -> Self {
         Self::new_in(&std::env::temp_dir())
     }
 
-    /// Makes a new place in a directory.
+    /// Creates a scratch directory inside `directory`.
     ///
     /// # Panics
-    /// When the directory cannot be made.
+    /// If the directory cannot be created.
     #[must_use]
     pub fn new_in(directory: &Path) -> Self {
         let new = tempfile::Builder::new()
             .prefix("berth-test-")
             .tempdir_in(directory);
-        // Tests that were killed leave their bridges.
+        // Skip subnets that are in use: killed tests leave their bridges behind.
         let number = std::iter::repeat_with(|| COUNT.fetch_add(1, Ordering::Relaxed))
             .take(SUBNETS as usize)
             .find(|number| is_free(subnet(*number)))
-            .expect("a subnet that no interface has");
+            .expect("an unused subnet");
         Self {
             directory: new.unwrap(),
             number,
         }
     }
 
-    /// The directory.
+    /// The path of the scratch directory.
     #[must_use]
     pub fn path(&self) -> &Path {
         self.directory.path()
     }
 
-    /// A path below the directory.
+    /// A path inside the scratch directory.
     #[must_use]
     pub fn join(&self, name: &str) -> PathBuf {
         self.path().join(name)
     }
 
-    /// A name of at most 12 characters, fit for a bridge. No other one begins with it, so that whatever has more behind
-    /// it, as an engine's further bridges have, is this place's.
+    /// A unique name of at most 12 characters, usable for a bridge. No name is a prefix of another, so
+    /// anything that starts with it, such as an engine's additional bridges, belongs to this test.
     #[must_use]
     pub fn name(&self) -> String {
         format!("b{}x{}t", std::process::id() % 1_000_000, self.number)
     }
 
-    /// A /24 of 10.213.0.0/16 … 10.220.0.0/16, by process and count; the addresses live in bridges of the test only.
+    /// A /24 within 10.213.0.0/16 … 10.220.0.0/16, derived from the PID and a counter. Only the test's bridges use it.
     #[must_use]
     pub fn subnet(&self) -> String {
         let [first, second, third] = subnet(self.number);
@@ -88,15 +88,14 @@ impl Scratch {
     }
 }
 
-/// The first three bytes of its addresses. No two of one process are alike, and those of another process that runs at the
-/// same time hardly.
+/// The first three octets of a test subnet. Unique within a process, and unlikely to collide with concurrent processes.
 fn subnet(number: u32) -> [u8; 3] {
     let slot = (std::process::id().wrapping_mul(131) + number) % SUBNETS;
     let [.., second, third] = slot.to_be_bytes();
     [10, 213 + second, third]
 }
 
-/// Whether no interface of the host has an address there.
+/// Whether no host interface has an address in the subnet.
 fn is_free(subnet: [u8; 3]) -> bool {
     let addresses = nix::ifaddrs::getifaddrs().unwrap();
     addresses
@@ -110,10 +109,10 @@ impl Default for Scratch {
     }
 }
 
-/// A TCP port of 127.0.0.1 that stays free while nobody listens there.
+/// Reserves a free TCP port on 127.0.0.1, which stays available even while nothing listens on it.
 ///
 /// # Panics
-/// When no port can be had.
+/// If no port is free.
 #[must_use]
 pub fn free_port() -> u16 {
     let start = u16::try_from(std::process::id() * 64 % u32::from(PORT_COUNT)).unwrap();
@@ -123,7 +122,7 @@ pub fn free_port() -> u16 {
         .expect("a free port")
 }
 
-/// Takes a port for this process until it ends: other test programs look for free ones at the same time.
+/// Reserves a port until this process exits, so that concurrent test binaries do not pick it.
 fn reserve(port: u16) -> bool {
     let name = SocketAddr::from_abstract_name(format!("berth-test-port-{port}")).unwrap();
     let Ok(lock_socket) = UnixDatagram::bind_addr(&name) else {

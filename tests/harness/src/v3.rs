@@ -1,4 +1,4 @@
-//! etcd's v3 API as JSON, which Berth and etcd both serve.
+//! A test client for the JSON form of etcd's v3 API, which Berth and etcd both serve.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -9,38 +9,38 @@ use serde_json::{Value, json};
 
 use crate::http::{Stream, request_within};
 
-/// A client of one member.
+/// A v3 JSON client for one member.
 #[derive(Clone, Debug)]
 pub struct V3 {
-    /// The member.
+    /// The member's client address.
     pub address: SocketAddr,
-    /// Its token; empty for none.
+    /// The auth token; empty if unauthenticated.
     pub token: String,
-    /// How long it waits for an answer, or for the next one of a stream.
+    /// Timeout for a response, or for the next message of a stream.
     pub timeout: Duration,
 }
 
-/// Bytes as a field has them.
+/// Base64-encodes bytes for a JSON `bytes` field.
 #[must_use]
 pub fn base64(bytes: impl AsRef<[u8]>) -> String {
     BASE64_STANDARD.encode(bytes)
 }
 
-/// The text in a field of bytes; empty if it is missing.
+/// Decodes a base64 `bytes` field as text; empty if the field is missing.
 #[must_use]
 pub fn decode_text(field: &Value) -> String {
     let bytes = BASE64_STANDARD.decode(field.as_str().unwrap_or_default());
     String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned()
 }
 
-/// The number in a field of 64 bits; 0 if it is missing.
+/// Parses a string-encoded `int64` field; 0 if the field is missing.
 #[must_use]
 pub fn decode_int64(field: &Value) -> i64 {
     field.as_str().and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
 impl V3 {
-    /// One without credentials.
+    /// Creates a client without credentials.
     #[must_use]
     pub fn new(address: SocketAddr) -> V3 {
         V3 {
@@ -50,10 +50,10 @@ impl V3 {
         }
     }
 
-    /// The answer of the method at `/v3/PATH`.
+    /// Calls the method at `/v3/PATH` and returns its response.
     ///
     /// # Errors
-    /// The store's message, or why no answer came.
+    /// The store's error message, or the transport error.
     pub fn call(&self, path: &str, request: &Value) -> Result<Value, String> {
         let (target, body) = (format!("/v3/{path}"), request.to_string());
         let response = request_within(
@@ -76,34 +76,34 @@ impl V3 {
         }
     }
 
-    /// The same for a call that has to succeed.
+    /// Like `call`, for a call that must succeed.
     ///
     /// # Panics
-    /// When it fails.
+    /// If the call fails.
     pub fn ok(&self, path: &str, request: &Value) -> Value {
         self.call(path, request)
             .unwrap_or_else(|error| panic!("{path} {request}: {error}"))
     }
 
-    /// Writes a key, and gives the revision.
+    /// Writes a key and returns the new revision.
     ///
     /// # Errors
-    /// As [`V3::call`].
+    /// Same as [`V3::call`].
     pub fn put(&self, key: &str, value: &str) -> Result<i64, String> {
         let response = self.call("kv/put", &json!({"key": base64(key), "value": base64(value)}))?;
         Ok(decode_int64(&response["header"]["revision"]))
     }
 
-    /// The value of a key, if it is there.
+    /// The value of a key, if it exists.
     ///
     /// # Errors
-    /// As [`V3::call`].
+    /// Same as [`V3::call`].
     pub fn get(&self, key: &str) -> Result<Option<String>, String> {
         let response = self.call("kv/range", &json!({"key": base64(key)}))?;
         Ok(response["kvs"].get(0).map(|kv| decode_text(&kv["value"])))
     }
 
-    /// Sends some requests of a stream, and gives its answers as they come.
+    /// Sends `requests` on a streaming call and returns an iterator over the responses.
     ///
     /// # Errors
     /// When the connection fails.
@@ -126,7 +126,7 @@ impl V3 {
     }
 }
 
-/// The answers of a stream: each `result`, and the whole line of an error. They end when none comes in time.
+/// Iterates over a stream's responses, yielding each `result` field or the whole error object. Ends on a read timeout.
 #[derive(Debug)]
 pub struct V3Stream {
     stream: Stream,

@@ -1,26 +1,27 @@
-//! Waiting for a named condition with a deadline: the only place where a test pauses.
+//! Polls a condition with a timeout. This is the only place where tests sleep.
 
 use std::fmt::Display;
 use std::time::{Duration, Instant};
 
-/// Shortest pause between two looks at a condition.
+/// Minimum sleep between two checks of a condition.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A pause is at least so many times as long as the look took: many looks are a client's start, and other tests need the
-/// processors too.
+/// Sleep at least this multiple of the last check's duration: many checks spawn a client, and other tests
+/// need CPU time too.
 const MIN_SLEEP_FACTOR: u32 = 2;
 
-/// A long wait checks less often: the pause is up to this fraction of the time so far, and up to [`MAX_SLEEP_FACTOR`] times the check.
+/// Long waits poll less often: the sleep is the elapsed time divided by this, capped at [`MAX_SLEEP_FACTOR`]
+/// times the check's duration.
 const BACKOFF_DIVISOR: u32 = 4;
 const MAX_SLEEP_FACTOR: u32 = 15;
-/// The same for [`eventually`].
+/// The cap on the sleep in [`eventually`], as a multiple of the check's duration.
 const MAX_LAZY_SLEEP_FACTOR: u32 = 100;
 const MAX_BACKOFF: Duration = Duration::from_millis(700);
 
-/// Looks until `condition` gives a value, at most `limit`.
+/// Polls `condition` until it returns a value, for at most `timeout`.
 ///
 /// # Panics
-/// When the limit has passed; the message names the condition, as it reads then.
+/// On timeout. The message includes `description`, formatted at that time.
 pub fn until<T>(
     description: &(impl Display + ?Sized),
     timeout: Duration,
@@ -29,10 +30,10 @@ pub fn until<T>(
     poll(&description, timeout, MAX_SLEEP_FACTOR, &mut condition)
 }
 
-/// Like [`until`] with fewer checks, for a condition that stays true and asserts nothing meanwhile.
+/// Like [`until`] but polls less often. Use it for conditions that stay true once met and contain no assertions.
 ///
 /// # Panics
-/// When the limit has passed.
+/// On timeout.
 pub fn eventually<T>(description: &str, timeout: Duration, mut condition: impl FnMut() -> Option<T>) -> T {
     poll(&description, timeout, MAX_LAZY_SLEEP_FACTOR, &mut condition)
 }

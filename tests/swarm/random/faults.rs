@@ -1,5 +1,5 @@
-//! What happens to hosts, and the repair at the end. A power cut ends all processes of a host, and keeps its page cache;
-//! `tests/cluster/power.rs` cuts disks off.
+//! Host fault injection and the final repair. A simulated power cut kills all processes of a host but keeps
+//! its page cache; `tests/cluster/power.rs` tests the loss of unsynced data.
 
 use berth_harness::until;
 use serde_json::Value;
@@ -58,8 +58,8 @@ impl World {
         }
     }
 
-    /// Whether a host has the present address of another member, if there is one. Members that all get new addresses at once do
-    /// not find each other (`docs/CLUSTER.md`).
+    /// Whether a host knows the current address of another member, if there is one. Members that all change
+    /// address at once cannot find each other (`docs/CLUSTER.md`).
     fn knows_a_member(&self, host_index: u8) -> bool {
         let rows = self.host_rows(host_index).unwrap_or_default();
         let is_member = |row: &&Value| {
@@ -119,7 +119,7 @@ impl World {
         .ok()
     }
 
-    /// Ends all faults, and brings the hosts that have left back in, as the error messages tell an operator to.
+    /// Clears all faults and rejoins the hosts that have left, following the advice in the error messages.
     pub(super) fn repair(&mut self) {
         (0..self.count).for_each(|host_index| self.recover(host_index));
         let via = self.usable_hosts()[0];
@@ -151,10 +151,10 @@ impl World {
         }
         for host_index in 0..self.count {
             let name = format!("host{host_index}");
-            until(&format!("the end of the drain of {name}"), TIMEOUT, || {
+            until(&format!("the drain of {name} to be undone"), TIMEOUT, || {
                 (self.query(via, LOCAL_SOCKET, &["drain", "--undo", &name]).code == 0).then_some(())
             });
         }
-        self.log("all faults have ended");
+        self.log("all faults cleared");
     }
 }

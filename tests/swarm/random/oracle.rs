@@ -1,4 +1,5 @@
-//! What has to hold, by the responses that users received and by the processes that really run.
+//! The test oracle: checks invariants by comparing the responses that users received with the processes that
+//! actually run.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -14,17 +15,17 @@ use super::{Container, ExpectedState, World};
 use crate::processes::{SleepProcess, sleep_processes};
 use crate::store_request;
 
-/// After the last fault.
+/// Time allowed for the cluster to converge after the last fault.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What does not hold.
+/// The result of a check; the error describes the violated invariant.
 type CheckResult = Result<(), String>;
 
 fn require(holds: bool, otherwise: impl FnOnce() -> String) -> CheckResult {
     holds.then_some(()).ok_or_else(otherwise)
 }
 
-/// No `berth.single` container runs twice at any time.
+/// Continuously checks that no `berth.single` container runs on two hosts at once.
 pub(super) fn watch_singletons(cgroups: &[String], is_done: &AtomicBool) {
     until("the end of the run", Duration::from_secs(3_600), || {
         let singletons: Vec<SleepProcess> = sleep_processes(cgroups)
@@ -36,11 +37,11 @@ pub(super) fn watch_singletons(cgroups: &[String], is_done: &AtomicBool) {
             .flat_map(|one| singletons.iter().map(move |other| (one, other)))
         {
             if one.marker == other.marker && one.host < other.host {
-                // A scan takes time, so one may have ended before the other began.
+                // Scan again to confirm: a scan is not atomic, so one process may have exited before the other started.
                 let again = sleep_processes(cgroups);
                 assert!(
                     !(again.contains(one) && again.contains(other)),
-                    "a single container runs twice: {one:?}, {other:?}"
+                    "a singleton container runs twice: {one:?}, {other:?}"
                 );
             }
         }
@@ -48,7 +49,7 @@ pub(super) fn watch_singletons(cgroups: &[String], is_done: &AtomicBool) {
     });
 }
 
-/// The last violation, for the message of a timeout.
+/// The latest invariant violation, for the timeout message.
 struct Violation(RefCell<String>);
 
 impl fmt::Display for Violation {
@@ -146,7 +147,7 @@ impl World {
         )
     }
 
-    /// `berth hosts` and the lookups on a host.
+    /// Checks that `berth hosts` and the service registrations seen on a host match the running processes.
     fn check_status(&self, host_index: u8, processes: &[SleepProcess]) -> CheckResult {
         let count_on = |host: u8| processes.iter().filter(|process| process.host == host).count();
         let format_row = |row: &Value| {

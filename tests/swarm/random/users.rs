@@ -1,4 +1,4 @@
-//! What users do, and what they may expect from the outcome.
+//! Random user commands, and the expected state that follows from their results.
 
 use berth_harness::{CommandOutput, request_unix};
 
@@ -9,7 +9,7 @@ pub(super) const CLUSTER_SOCKET: &str = "cluster.sock";
 pub(super) const LOCAL_SOCKET: &str = "berth.sock";
 
 impl World {
-    /// The hosts that run and belong to the cluster for sure.
+    /// The hosts that are running and definitely in the cluster.
     pub(super) fn usable_hosts(&self) -> Vec<u8> {
         (0..self.count)
             .filter(|host_index| {
@@ -65,7 +65,7 @@ impl World {
         )
     }
 
-    /// `berth` has no `update`.
+    /// Updates a container's CPU shares through the API, because the `berth` CLI has no `update` command.
     fn update(&mut self, host_index: u8, index: usize) {
         let (shares, target) = (
             100 + self.serial,
@@ -116,7 +116,7 @@ impl World {
         );
     }
 
-    /// The drain continues during the next commands.
+    /// Drains or activates a random host without waiting, so that the drain overlaps with later commands.
     fn drain(&mut self, host_index: u8) {
         let availability = if self.random.bool() { "drain" } else { "active" };
         let target = format!("/berth/hosts/host{}", self.random.u8(..self.count));
@@ -150,7 +150,8 @@ impl World {
         }
     }
 
-    /// With `accepts_member` the cluster still lists the host, so it is in it if it says so too.
+    /// Joins a host. If the cluster still lists it (`is_listed`), an error saying that it has already joined
+    /// counts as success.
     pub(super) fn join(&mut self, host_index: u8, via: u8, is_listed: bool) {
         let up_output = self.query(via, LOCAL_SOCKET, &["up"]);
         let Some(token) = up_output
@@ -161,7 +162,7 @@ impl World {
         else {
             return;
         };
-        // It waits for a `leave` that is still at work after its client has given up.
+        // `join` waits for any `leave` that is still running after its client timed out.
         let joined = self.command(host_index, LOCAL_SOCKET, &["join", "--drop-keys", token]);
         if joined.code == 0 || is_listed && joined.stderr.contains("already") {
             self.departed.remove(&host_index);
@@ -184,7 +185,8 @@ impl World {
             .map(|volume| format!("-v v{volume}:/data"))
             .unwrap_or_default();
         let line = format!(
-            "create --name {name} -l berth.single={is_single} {mount} --restart unless-stopped --stop-signal KILL -p 80 app sleep 10000 {marker}"
+            "create --name {name} -l berth.single={is_single} {mount} --restart unless-stopped \
+             --stop-signal KILL -p 80 app sleep 10000 {marker}"
         );
         let created = self.command(
             host_index,

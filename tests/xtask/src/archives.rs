@@ -1,4 +1,5 @@
-//! What is shipped beside the Debian package: a plain archive for other systems, and an image that runs a store.
+//! Release artifacts other than the Debian package: a tarball for other distributions, and a container image
+//! of the store.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,7 +11,7 @@ use serde_json::json;
 use crate::cargo;
 use crate::package::{VERSION, capture_stdout, run};
 
-/// Where the files of `tests/xtask/debian` stand in the archive, below `usr/lib`.
+/// Maps the systemd files in `tests/xtask/debian` to their paths under `usr/lib` in the tarball.
 const SYSTEMD_FILES: [(&str, &str); 5] = [
     ("berth.service", "systemd/system/berth.service"),
     ("berth.berth-store.service", "systemd/system/berth-store.service"),
@@ -22,7 +23,7 @@ const SYSTEMD_FILES: [(&str, &str); 5] = [
     ("berth.tmpfiles", "tmpfiles.d/berth.conf"),
 ];
 
-/// The user of the store in its image: nobody.
+/// The UID and GID (`nobody`) that the store runs as in the image.
 const USER: &str = "65534:65534";
 
 fn artifact_name() -> String {
@@ -38,13 +39,13 @@ fn tar(from: &Path, to: &Path) -> Command {
     tar
 }
 
-/// A path in a folder that is there afterwards.
+/// Creates the parent directory of `path` and returns `path`.
 fn with_parent_dir(path: PathBuf) -> anyhow::Result<PathBuf> {
-    fs::create_dir_all(path.parent().context("a path without a folder")?)?;
+    fs::create_dir_all(path.parent().context("path has no parent directory")?)?;
     Ok(path)
 }
 
-/// The archive of the folders `usr` and `etc` in `files`, with the units and a script that installs all.
+/// Builds the tarball from `usr` and `etc` in `files`, adding the systemd units and an install script.
 pub(crate) fn build_tarball(files: &Path, out_dir: &Path) -> anyhow::Result<PathBuf> {
     let (staging, xtask_dir) = (out_dir.join(artifact_name()), cargo::root().join("tests/xtask"));
     fs::create_dir_all(&staging)?;
@@ -67,7 +68,7 @@ pub(crate) fn build_tarball(files: &Path, out_dir: &Path) -> anyhow::Result<Path
     Ok(archive)
 }
 
-/// The image `berth/store` for `docker load`: the binary, and the C library of this system.
+/// Builds the `berth/store` image for `docker load`, containing the binary and this system's C library.
 pub(crate) fn image(binary: &Path, out_dir: &Path) -> anyhow::Result<PathBuf> {
     let staging = out_dir.join("image");
     let (root, layer) = (staging.join("root"), staging.join("layer.tar"));

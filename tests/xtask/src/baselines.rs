@@ -1,4 +1,5 @@
-//! The newest peers that packages bring, for benchmarks: unpacked into a folder, and nothing installed.
+//! The latest packaged etcd, Docker, runc and crun, as benchmark baselines. They are unpacked into a
+//! directory, not installed.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -10,7 +11,7 @@ use anyhow::{Context, ensure};
 
 use crate::cargo;
 
-/// Packages of Debian's next release, which changes from day to day.
+/// Packages to fetch from Debian sid, which changes daily.
 const PACKAGES: [&str; 8] = [
     "crun",
     "docker-buildx",
@@ -22,13 +23,13 @@ const PACKAGES: [&str; 8] = [
     "runc",
 ];
 
-/// How long they count as the newest.
+/// How long the unpacked packages are reused before they are fetched again.
 const CACHE_TTL: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// What the package's script would make a link to `NAME-nft`.
+/// Commands that the package's install script would symlink to `NAME-nft`.
 const NFT_ALTERNATIVES: [&str; 2] = ["iptables", "ip6tables"];
 
-/// The folder with them; unpacked anew where that was long ago.
+/// Returns the directory with the unpacked packages, refreshing it if it is stale.
 pub(crate) fn ensure_unpacked() -> anyhow::Result<PathBuf> {
     let dir = cargo::root().join("target/peers");
     let modified = fs::metadata(&dir).and_then(|dir| dir.modified());
@@ -49,7 +50,10 @@ pub(crate) fn ensure_unpacked() -> anyhow::Result<PathBuf> {
         .args(["--suite", "sid", "--whole"])
         .args(PACKAGES)
         .status()?;
-    ensure!(status.success(), "the peers could not be unpacked: {status}");
+    ensure!(
+        status.success(),
+        "cannot unpack the benchmark baselines: {status}"
+    );
     for name in NFT_ALTERNATIVES {
         symlink(format!("{name}-nft"), staging.join("usr/sbin").join(name))?;
     }

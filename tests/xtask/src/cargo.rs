@@ -1,4 +1,4 @@
-//! Calls of cargo, logged and timed.
+//! Runs cargo commands, logging and timing each.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -11,21 +11,21 @@ use std::time::Instant;
 use anyhow::{Context, bail};
 use serde_json::Value;
 
-/// The top of the repository.
+/// The repository root.
 pub(crate) fn root() -> PathBuf {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     here.ancestors().nth(2).unwrap_or(here).to_path_buf()
 }
 
-/// A call of cargo as from a shell. What `cargo run` tells this program of itself would have crates built anew whose
-/// build scripts look at such variables.
+/// Builds a cargo command without the variables that `cargo run` sets for xtask. They would trigger rebuilds
+/// of crates whose build scripts read them.
 fn command(arguments: &[&str]) -> Command {
     let mut command = clean_command(&env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.args(arguments);
     command
 }
 
-/// The same of a program that calls cargo.
+/// Like `command`, for another program that invokes cargo.
 pub(crate) fn clean_command(program: &OsStr) -> Command {
     let mut command = Command::new(program);
     command.current_dir(root());
@@ -47,19 +47,19 @@ pub(crate) fn run_with(arguments: &[&str], environment: &[(&str, &str)]) -> anyh
     timed(arguments, command(arguments).envs(environment.iter().copied())).map(drop)
 }
 
-/// What a build made: cargo's messages, of which there is one for each artifact.
+/// Runs a build and returns cargo's JSON messages, which include one per artifact.
 pub(crate) fn run_build(arguments: &[&str]) -> anyhow::Result<Vec<Value>> {
     artifacts(arguments, command(arguments))
 }
 
-/// The same through `tests/rustc.sh`, which also lints.
+/// Like `run_build`, with `tests/rustc.sh` as the rustc wrapper, which also lints.
 pub(crate) fn run_build_with_lints(arguments: &[&str]) -> anyhow::Result<Vec<Value>> {
     let mut build = command(arguments);
     build.env("RUSTC_WORKSPACE_WRAPPER", root().join("tests/rustc.sh"));
     artifacts(arguments, build)
 }
 
-/// The same of a command that has its arguments already; `arguments` are for the log.
+/// Like `run_build`, for a prepared command; `arguments` is only for the log.
 pub(crate) fn artifacts(arguments: &[&str], mut build: Command) -> anyhow::Result<Vec<Value>> {
     build.arg("--message-format=json").stdout(Stdio::piped());
     timed(arguments, &mut build)
@@ -80,7 +80,7 @@ fn read_messages(output: impl Read) -> Vec<Value> {
     messages.inspect(print).collect()
 }
 
-/// Runs cargo to its end, and returns its messages if they were asked for.
+/// Runs cargo to completion and returns its JSON messages if stdout is piped.
 fn timed(arguments: &[&str], command: &mut Command) -> anyhow::Result<Vec<Value>> {
     let line = format!("cargo {}", arguments.join(" "));
     println!("\n== {line}");

@@ -1,4 +1,4 @@
-//! Stock hosts in QEMU on which what is shipped is used as by its users: `tests/hosts`.
+//! Runs `tests/hosts`: installs and uses the release artifacts on stock Debian VMs in QEMU.
 
 use std::fs;
 use std::path::Path;
@@ -9,7 +9,7 @@ use anyhow::bail;
 
 use crate::{cargo, package, packages};
 
-/// Debian's releases, and what their disks have besides the system.
+/// The Debian releases to test, with the extra packages for their disk images.
 const RELEASES: [(&str, &[&str]); 2] = [
     (
         "bookworm",
@@ -28,7 +28,7 @@ const RELEASES: [(&str, &[&str]); 2] = [
     ),
 ];
 
-/// The scripts of each case; between two of them the host starts anew.
+/// The scripts of each test case; the VM reboots between scripts.
 const CASES: [(&str, &[&str]); 4] = [
     ("service", &["service.sh", "reboot.sh"]),
     ("beside", &["beside.sh"]),
@@ -36,10 +36,11 @@ const CASES: [(&str, &[&str]); 4] = [
     ("archive", &["archive.sh"]),
 ];
 
-/// Further cases: the drivers of `berth machine` that make a host of a stock system.
+/// Additional test cases: the `berth machine` drivers that provision a stock system.
 const DRIVERS: [&str; 2] = ["generic", "qemu"];
 
-/// What the disk for those has, as Debian's images for clouds do. debootstrap does not find the second by itself.
+/// Packages for the driver tests' disk, as in Debian's cloud images. debootstrap does not resolve
+/// `python3-cffi-backend` by itself.
 const CLOUD_IMAGE_PACKAGES: [&str; 6] = [
     "cloud-init",
     "python3-cffi-backend",
@@ -49,16 +50,16 @@ const CLOUD_IMAGE_PACKAGES: [&str; 6] = [
     "libpam-systemd",
 ];
 
-/// How long all scripts of a case may take, in seconds. An emulated host is five times as slow.
+/// Timeout for all scripts of one case, in seconds. An emulated host is five times slower.
 const CASE_TIMEOUT_SECS: &str = "2400";
 
-/// Plays every case on every release, or those that are `wanted`, by the name of a release or of a case.
+/// Runs every case on every release, or only the releases and cases named in `selected`.
 pub(crate) fn run(selected: &[String]) -> anyhow::Result<()> {
     let releases = RELEASES.map(|(release, _)| release);
     let cases = [&CASES.map(|(case, _)| case)[..], &DRIVERS].concat();
     let is_known = |name: &&String| releases.contains(&name.as_str()) || cases.contains(&name.as_str());
     if let Some(unknown) = selected.iter().find(|name| !is_known(name)) {
-        bail!("there is no release and no case {unknown}");
+        bail!("unknown release or case {unknown}");
     }
     packages::install(packages::FOR_HOSTS)?;
     let artifacts = package::build("release")?;
@@ -114,7 +115,7 @@ pub(crate) fn run(selected: &[String]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Plays one case, and gives its name back if it fails.
+/// Runs one case and returns its name if it fails.
 fn run_case(name: String, command: &mut Command) -> anyhow::Result<Option<String>> {
     println!("\n== {name}");
     let started = Instant::now();
@@ -123,7 +124,7 @@ fn run_case(name: String, command: &mut Command) -> anyhow::Result<Option<String
     Ok((!status.success()).then_some(name))
 }
 
-/// The call that plays `parts`, without the files that they take.
+/// Builds the command that boots a VM and runs `case_scripts`; the caller appends their input files.
 fn boot(scripts: &Path, disk: &Path, case_scripts: &[&str]) -> Command {
     let mut boot = Command::new(scripts.join("run.sh"));
     boot.args(["-t", CASE_TIMEOUT_SECS]);

@@ -1,4 +1,4 @@
-//! The repository's own tasks: `cargo xtask check|test|ci|bench|peers|package|hosts|doc`.
+//! Development tasks: `cargo xtask check|test|ci|bench|peers|package|hosts|doc`.
 #![forbid(unsafe_code)]
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
@@ -19,23 +19,23 @@ use anyhow::{Context, bail};
 
 use crate::suite::Selection;
 
-/// Asks for everything, however long it takes.
+/// The environment variable that enables the full, slow test run.
 const FULL_RUN_ENV: &str = "BERTH_TEST_FULL";
 
 const USAGE: &str = "usage: cargo xtask COMMAND
 
 commands:
-  check         the quick answer after an edit: formatting, lints, tidy, unit tests, simulators and a smoke test of each API
+  check         quick feedback after an edit: formatting, lints, tidy, unit tests, simulators and a smoke test of each API
   test          formatting, lints and every test; with BERTH_TEST_FULL=1 also rustdoc, and long tests with all their rounds
   test NAME..   only the tests whose full name contains a NAME, such as swarm, berth-store or docker_api::exec
   ci            test, plus the dependency rules where cargo-deny is installed
-  bench [ARGS]  measure Berth beside the newest etcd, crun, runc and docker that Debian has, and print the ratios
-  peers         unpack those that bench measures, install nothing, and print the folder: BERTH_PEERS for berth-bench
+  bench [ARGS]  benchmark Berth against the newest etcd, crun, runc and docker that Debian has, and print the ratios
+  peers         unpack the benchmark baselines without installing, and print the directory: BERTH_PEERS for berth-bench
   package [PROFILE]
                 build this commit for glibc 2.28, with cargo's profile dist unless another one is named: a Debian package,
                 a plain archive, and an image that runs a store
   hosts [NAME..]
-                boot stock Debian hosts in QEMU and use those there, and berth machine; NAME is a release or a case
+                boot stock Debian hosts in QEMU and test the packages and berth machine; NAME is a release or a case
   doc           build the API documentation of every crate";
 
 fn main() -> ExitCode {
@@ -86,7 +86,7 @@ fn check() -> anyhow::Result<()> {
 
 fn test() -> anyhow::Result<()> {
     check_format()?;
-    // rustdoc takes two minutes.
+    // rustdoc takes two minutes, so only the full run includes it.
     if is_full_run() {
         document()?;
     }
@@ -105,7 +105,7 @@ fn dependency_rules() -> anyhow::Result<()> {
     cargo::run(&["deny", "check", "bans", "licenses", "sources"])
 }
 
-/// Measures what is shipped: the `dist` profile, built once.
+/// Benchmarks the release build (`dist` profile), building it once.
 fn bench(arguments: &[String]) -> anyhow::Result<()> {
     packages::install(packages::FOR_BENCHMARKS)?;
     let both = ["--package", "berth", "--package", "berth-bench"];

@@ -1,4 +1,5 @@
-//! What is shipped. The Debian package is the binary, what it says of itself, and `tests/xtask/debian`, put together by debhelper.
+//! Builds the release artifacts. debhelper assembles the Debian package from the binary, the documentation
+//! that it generates, and `tests/xtask/debian`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,10 +9,10 @@ use anyhow::{Context, bail};
 
 use crate::{archives, cargo, packages, portable};
 
-/// The version that the package has, that of the workspace.
+/// The package version, which is the workspace version.
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// The files of one build.
+/// The paths of one build's release artifacts.
 #[derive(Debug)]
 pub(crate) struct ReleaseArtifacts {
     pub(crate) binary: PathBuf,
@@ -20,12 +21,12 @@ pub(crate) struct ReleaseArtifacts {
     pub(crate) image: PathBuf,
 }
 
-/// Builds berth by a cargo profile, and all that is shipped from it.
+/// Builds berth with the given cargo profile, and all release artifacts from it.
 pub(crate) fn build(profile: &str) -> anyhow::Result<ReleaseArtifacts> {
     packages::install(packages::FOR_PACKAGING)?;
     let binary = portable::build(profile)?;
     let out_dir = cargo::root().join("target/package");
-    // Packages of other versions, too.
+    // Clear the output directory, including packages of other versions.
     drop(fs::remove_dir_all(&out_dir));
     let source = out_dir.join("berth");
     copy(&cargo::root().join("tests/xtask/debian"), &source.join("debian"))?;
@@ -41,7 +42,7 @@ pub(crate) fn build(profile: &str) -> anyhow::Result<ReleaseArtifacts> {
         .filter_map(Result::ok)
         .map(|entry| entry.path());
     let mut outputs = outputs.filter(|path| path.extension().is_some_and(|extension| extension == "deb"));
-    let package = outputs.next().context("debhelper made no package")?;
+    let package = outputs.next().context("debhelper produced no package")?;
     Ok(ReleaseArtifacts {
         binary,
         package,
@@ -50,7 +51,7 @@ pub(crate) fn build(profile: &str) -> anyhow::Result<ReleaseArtifacts> {
     })
 }
 
-/// The same package under a higher version, to upgrade to.
+/// Repacks the package with a higher version, for upgrade tests.
 pub(crate) fn newer(package: &Path) -> anyhow::Result<PathBuf> {
     let tree = package.with_extension("tree");
     run(Command::new("dpkg-deb").arg("-R").args([package, &tree]))?;
@@ -66,7 +67,7 @@ pub(crate) fn newer(package: &Path) -> anyhow::Result<PathBuf> {
     Ok(newer)
 }
 
-/// All that Debian's tools want to know: version and date. What changed stands in `CHANGELOG.md`.
+/// A minimal `debian/changelog` with only version and date. The real changes are in `CHANGELOG.md`.
 fn changelog() -> anyhow::Result<String> {
     let date = Command::new("git")
         .args(["log", "-1", "--format=%cD"])
@@ -75,7 +76,7 @@ fn changelog() -> anyhow::Result<String> {
         .context("git")?;
     let date = String::from_utf8(date.stdout)?;
     if date.is_empty() {
-        bail!("the package takes its date from the commit: it is built from a checkout");
+        bail!("cannot read the commit date: build the package from a git checkout");
     }
     Ok(format!(
         "berth ({VERSION}) unstable; urgency=medium\n\n  * See CHANGELOG.md.\n\n -- Berth <maintainers@berth.invalid>  {date}"
@@ -91,7 +92,7 @@ fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What a program prints that ends well.
+/// Runs a command and returns its stdout; fails on a non-zero exit status.
 pub(crate) fn capture_stdout(command: &mut Command) -> anyhow::Result<String> {
     let output = command
         .stderr(Stdio::inherit())
@@ -103,7 +104,7 @@ pub(crate) fn capture_stdout(command: &mut Command) -> anyhow::Result<String> {
     Ok(String::from_utf8(output.stdout)?)
 }
 
-/// Runs a program to its end, which has to be a good one.
+/// Runs a command to completion; fails on a non-zero exit status.
 pub(crate) fn run(command: &mut Command) -> anyhow::Result<()> {
     let status = command.status().with_context(|| format!("{command:?}"))?;
     if !status.success() {

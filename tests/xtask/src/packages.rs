@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::{Context, bail};
 
-/// A Debian package and a file that shows that it is there.
+/// A Debian package and a file whose presence shows that it is installed.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Package {
     name: &'static str,
@@ -49,7 +49,7 @@ const PYTHON_DOCKER: Package = package(
 );
 const PYTHON_ETCD: Package = package("python3-etcd", "/usr/lib/python3/dist-packages/etcd/client.py");
 
-/// Packages of the tests that bring a service. [`crate::servers`] unpacks them instead of installing them.
+/// Test dependencies that ship a system service. [`crate::servers`] unpacks them instead of installing them.
 pub(crate) const SERVERS: &[Package] = &[
     DOCKER,
     ETCD,
@@ -60,10 +60,10 @@ pub(crate) const SERVERS: &[Package] = &[
     package("openssh-server", "/usr/sbin/sshd"),
 ];
 
-/// What `cargo xtask check` needs.
+/// Packages required by `cargo xtask check`.
 pub(crate) const FOR_CHECKS: &[Package] = &[BUSYBOX, CURL, ETCDCTL, IP, IPTABLES, NFT];
 
-/// What `cargo xtask test` installs: real clients and the contents of test images. None of them enables a service.
+/// Packages that `cargo xtask test` installs: real clients and the contents of test images. None enables a service.
 pub(crate) const FOR_TESTS: &[Package] = &[
     BTRFS,
     BUSYBOX,
@@ -94,7 +94,7 @@ pub(crate) const FOR_TESTS: &[Package] = &[
     package("sudo", "/usr/bin/sudo"),
 ];
 
-/// What `cargo xtask bench` needs beside [`crate::baselines`]: a load generator and servers of names.
+/// Packages required by `cargo xtask bench` in addition to [`crate::baselines`]: load generators and DNS servers.
 pub(crate) const FOR_BENCHMARKS: &[Package] = &[
     BUSYBOX,
     IP,
@@ -107,14 +107,14 @@ pub(crate) const FOR_BENCHMARKS: &[Package] = &[
     package("wrk", "/usr/bin/wrk"),
 ];
 
-/// What `cargo xtask package` needs.
+/// Packages required by `cargo xtask package`.
 pub(crate) const FOR_PACKAGING: &[Package] = &[
     PIP,
     package("binutils", "/usr/bin/readelf"),
     package("debhelper", "/usr/bin/dh"),
 ];
 
-/// What `cargo xtask hosts` needs on top.
+/// Additional packages required by `cargo xtask hosts`.
 pub(crate) const FOR_HOSTS: &[Package] = &[
     BUSYBOX,
     CURL,
@@ -137,7 +137,7 @@ pub(crate) fn missing(required: &[Package]) -> Vec<&'static str> {
     missing.map(|package| package.name).collect()
 }
 
-/// Installs what is missing of `wanted` with apt-get; does nothing when all is there.
+/// Installs any missing `required` packages with apt-get.
 pub(crate) fn install(required: &[Package]) -> anyhow::Result<()> {
     let missing = missing(required);
     if missing.is_empty() {
@@ -154,7 +154,7 @@ pub(crate) fn apt_get(arguments: &[&str]) -> anyhow::Result<()> {
     let status = Command::new("apt-get")
         .args(arguments)
         .env("DEBIAN_FRONTEND", "noninteractive")
-        // Debian starts a service that it installs; the tests start their own peers.
+        // Keep Debian from starting newly installed services; the tests start their own servers.
         .env("RUNLEVEL", "1")
         .status()
         .context("the tests need apt-get to install packages")?;

@@ -1,4 +1,4 @@
-//! A binary for every Linux with glibc 2.28 or newer: zig links it against the symbols of that version.
+//! Builds a binary that runs on any Linux with glibc 2.28 or newer, using zig to link against that version's symbols.
 
 use std::env;
 use std::fs;
@@ -10,13 +10,13 @@ use anyhow::{Context, ensure};
 use crate::cargo;
 use crate::package::{capture_stdout, run};
 
-/// The oldest glibc that it runs with: that of Debian 10 and RHEL 8.
+/// The oldest supported glibc, as in Debian 10 and RHEL 8.
 const MIN_GLIBC: [u32; 2] = [2, 28];
 
-/// Python packages.
+/// The build tools, installed with pip.
 const TOOLS: [&str; 2] = ["ziglang==0.17.1", "cargo-zigbuild==0.24.1"];
 
-/// Builds berth by a cargo profile.
+/// Builds berth with the given cargo profile.
 pub(crate) fn build(profile: &str) -> anyhow::Result<PathBuf> {
     let tools = ensure_tools()?;
     let target = format!("{}-unknown-linux-gnu", env::consts::ARCH);
@@ -36,7 +36,7 @@ pub(crate) fn build(profile: &str) -> anyhow::Result<PathBuf> {
     Ok(binary.to_owned())
 }
 
-/// The folder with the tools, which are installed when they are missing.
+/// Returns the directory of the build tools, installing them if they are missing.
 fn ensure_tools() -> anyhow::Result<PathBuf> {
     let dir = cargo::root().join("target/zig");
     let (stamp_file, required) = (dir.join("made-from"), TOOLS.join(" "));
@@ -53,13 +53,16 @@ fn ensure_tools() -> anyhow::Result<PathBuf> {
     Ok(dir)
 }
 
-/// Refuses a binary of which readelf says that it needs a newer glibc, or any other library.
+/// Fails if the `readelf` output shows that the binary needs a newer glibc or any other library.
 fn check_portability(readelf_output: &str) -> anyhow::Result<()> {
     let tokens = || readelf_output.split(|letter: char| letter.is_whitespace() || "()[]".contains(letter));
     let mut versions = tokens()
         .filter_map(|token| token.strip_prefix("GLIBC_"))
         .peekable();
-    ensure!(versions.peek().is_some(), "readelf names no version of glibc");
+    ensure!(
+        versions.peek().is_some(),
+        "no glibc version in the readelf output"
+    );
     for version in versions {
         let numbers: Result<Vec<u32>, _> = version.split('.').map(str::parse).collect();
         ensure!(

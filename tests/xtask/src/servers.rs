@@ -1,5 +1,6 @@
-//! Servers that the tests start, such as sshd and etcd. Installing them would enable their services at the next boot, so their
-//! packages are unpacked below the target folder, and laid over `/usr` for the tests alone.
+//! Servers that the tests start, such as sshd and etcd. Installing them would enable their services at the
+//! next boot, so their packages are unpacked under the target directory and overlaid on `/usr` for the tests
+//! only.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -11,7 +12,7 @@ use nix::mount::{MsFlags, mount};
 
 use crate::packages::{SERVERS, apt_get, missing};
 
-/// The folders of `/usr` that packages fill.
+/// The subdirectories of `/usr` that packages install into.
 const USR_SUBDIRS: [&str; 5] = ["bin", "lib", "libexec", "sbin", "share"];
 
 /// Extracts the packages in `$0/archives` into `$0`, without running their scripts.
@@ -19,7 +20,7 @@ const EXTRACT_SCRIPT: &str = r#"for package in "$0"/archives/*.deb; do
     dpkg-deb --fsys-tarfile "$package" | tar -xp --keep-directory-symlink -C "$0"
 done"#;
 
-/// The folder with the servers that this machine lacks, and with their missing dependencies.
+/// Unpacks the servers that are not installed, with their missing dependencies, and returns the directory.
 pub(crate) fn unpack(target: &Path) -> anyhow::Result<PathBuf> {
     let names = missing(SERVERS);
     let dir = target.join("servers").join(names.join("+"));
@@ -51,7 +52,7 @@ pub(crate) fn unpack(target: &Path) -> anyhow::Result<PathBuf> {
     Ok(dir)
 }
 
-/// Makes the unpacked files appear in `/usr`. The caller has a mount namespace of its own.
+/// Overlays the unpacked files on `/usr`. The caller must be in a private mount namespace.
 pub(crate) fn overlay(dir: &Path) -> anyhow::Result<()> {
     for name in USR_SUBDIRS {
         let (unpacked, system) = (dir.join("usr").join(name), Path::new("/usr").join(name));

@@ -1,4 +1,4 @@
-//! The test runner: each test is a process in namespaces of its own, scheduled by what it needs
+//! The test runner: each test runs as a process in its own namespaces, scheduled by its resource needs
 //! (`docs/adr/0023-one-process-for-each-test.md`).
 
 mod catalog;
@@ -29,9 +29,9 @@ pub(crate) const PROFILE: &str = "checked";
 #[derive(Debug)]
 pub(crate) enum Selection {
     All,
-    /// Those of `cargo xtask check`.
+    /// The tests that `cargo xtask check` runs.
     Quick,
-    /// Those whose full name contains one of these.
+    /// The tests whose full name contains one of these strings.
     Named(Vec<String>),
 }
 
@@ -39,7 +39,7 @@ pub(crate) enum Selection {
 pub(crate) fn run(selection: &Selection) -> anyhow::Result<()> {
     ensure!(
         nix::unistd::geteuid().is_root(),
-        "the tests make namespaces, mounts and cgroups: run them as root"
+        "the tests create namespaces, mounts and cgroups: run them as root"
     );
     let is_quick = matches!(selection, Selection::Quick);
     packages::install(if is_quick {
@@ -49,7 +49,7 @@ pub(crate) fn run(selection: &Selection) -> anyhow::Result<()> {
     })?;
     let denies_warnings = !matches!(selection, Selection::Named(_));
     let (setup, tests) = select(catalog::build(denies_warnings)?, selection)?;
-    // `TARGET/PROFILE/deps/PROGRAM`, wherever the target folder is.
+    // Derive the target directory from a test binary's path, `TARGET/PROFILE/deps/PROGRAM`.
     let target = tests
         .first()
         .and_then(|test| test.program.path.ancestors().nth(3));
@@ -57,7 +57,7 @@ pub(crate) fn run(selection: &Selection) -> anyhow::Result<()> {
     let servers = servers::unpack(&target)?;
     let logs = target.join("test-logs");
     drop(fs::remove_dir_all(&logs));
-    fs::create_dir_all(&logs).with_context(|| format!("cannot make {}", logs.display()))?;
+    fs::create_dir_all(&logs).with_context(|| format!("cannot create {}", logs.display()))?;
 
     let binary = target.join(PROFILE).join("berth");
     rewrite(&binary, &binary).with_context(|| format!("cannot rewrite {}", binary.display()))?;
@@ -86,8 +86,8 @@ pub(crate) fn run(selection: &Selection) -> anyhow::Result<()> {
     report.finish(&leftovers, started.elapsed())
 }
 
-/// The linker writes through a mapping, which leaves single pages in the cache. Written in one piece, the binary starts in three
-/// quarters of the time.
+/// Copies a binary with a single write. The linker writes through `mmap`, which leaves it in the page cache
+/// as individual pages; the copy starts 25% faster.
 fn rewrite(binary: &Path, to: &Path) -> std::io::Result<()> {
     let copy = to.with_extension("new");
     fs::write(&copy, fs::read(binary)?)?;
@@ -95,14 +95,15 @@ fn rewrite(binary: &Path, to: &Path) -> std::io::Result<()> {
     fs::rename(copy, to)
 }
 
-/// `PATH` with such a copy of its docker client first, which a run starts thousands of times.
+/// Returns `PATH` with a faster-starting copy of the docker CLI (see `rewrite`) in front; a run starts it
+/// thousands of times.
 fn path_with_docker(dir: &Path) -> anyhow::Result<OsString> {
     let mut dirs: Vec<PathBuf> = env::split_paths(&env::var_os("PATH").unwrap_or_default()).collect();
     let docker = dirs
         .iter()
         .map(|dir| dir.join("docker"))
         .find(|path| path.exists());
-    // A link may lead to a launcher that depends on its place.
+    // Do not copy a symlink: it may point to a launcher that depends on its location.
     if let Some(docker) = docker.filter(|path| !path.is_symlink()) {
         fs::create_dir(dir)?;
         rewrite(&docker, &dir.join("docker"))?;
@@ -111,7 +112,7 @@ fn path_with_docker(dir: &Path) -> anyhow::Result<OsString> {
     Ok(env::join_paths(dirs)?)
 }
 
-/// The selected tests, after the setup steps of their programs.
+/// Returns the required setup steps and the selected tests.
 fn select(all: Vec<Test>, selection: &Selection) -> anyhow::Result<(Vec<Test>, Vec<Test>)> {
     let (mut setup, mut tests): (Vec<Test>, Vec<Test>) = all.into_iter().partition(Test::is_setup);
     match selection {

@@ -1,7 +1,7 @@
-//! The flags of `etcd`: which there are, of 0.4 to 3.5, and what becomes of each.
+//! The flags of etcd 0.4 to 3.5, and how each is handled.
 //!
-//! Those that `berth store` and `berth proxy` have are defined there. They count here under the names that etcd has for them,
-//! which are their aliases where the names differ.
+//! Flags shared with `berth store` and `berth proxy` are defined by those commands. They are accepted here
+//! under etcd's names, which are declared as aliases where the names differ.
 
 use std::ffi::OsString;
 use std::sync::LazyLock;
@@ -13,24 +13,24 @@ use clap::{Arg, ArgAction, Args, Command};
 use super::{FlagError, ParsedFlags, parse_error};
 use crate::args::{ProxyArgs, StoreFlags};
 
-/// How a flag is taken.
+/// How an etcd flag is handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FlagKind {
-    /// With a value.
+    /// Takes a value.
     Text,
-    /// Without a value, or with `=true` and the like.
+    /// A boolean flag: no value, or `=true` and the like.
     Bool,
-    /// With a value that has to be one of these, and why.
+    /// Accepts only the listed values; the string gives the reason.
     OneOf(&'static [&'static str], &'static str),
-    /// With no other value than the empty one, and why.
+    /// Rejected unless the value is empty; the string gives the reason.
     Unsupported(&'static str),
-    /// Without a value: true is how it is, false has no effect, and why.
+    /// A boolean flag that is always on; `false` is ignored with the given reason.
     AlwaysOn(&'static str),
-    /// With a value that has no effect, and why.
+    /// Takes a value and ignores it; the string gives the reason.
     Ignored(&'static str),
-    /// Without a value, and without effect.
+    /// A boolean flag that is ignored.
     IgnoredBool(&'static str),
-    /// Gone; the text says what takes its place.
+    /// A removed flag; the string names its replacement.
     Removed(&'static str),
 }
 
@@ -47,21 +47,21 @@ impl FlagKind {
 const LOG_OUTPUTS: FlagKind = FlagKind::OneOf(&["", "default", "stderr"], "the log goes to standard error");
 const LEGACY_FLAG: FlagKind = FlagKind::Ignored(LEGACY_REASON);
 const LEGACY_BOOL_FLAG: FlagKind = FlagKind::IgnoredBool(LEGACY_REASON);
-const LEGACY_REASON: &str = "2.x takes it from command lines of 0.4, and ignores it as well";
+const LEGACY_REASON: &str = "it is an etcd 0.4 flag that 2.x also ignores";
 const BACKEND_FLAG: FlagKind = FlagKind::Ignored(BACKEND_REASON);
 const BACKEND_BOOL_FLAG: FlagKind = FlagKind::IgnoredBool(BACKEND_REASON);
 const BACKEND_REASON: &str = "it tunes etcd's database, and a member keeps the keys of v3 in memory";
-const GRPC_TUNING_REASON: &str = "a connection may have 10,000 calls, and is never cut for its pings";
-const CLIENT_CERT_REASON: &str = "a member answers JSON itself, and is no client of its own gRPC";
-const AUTH_TOKEN_REASON: &str = "a token is good until the password changes";
+const GRPC_TUNING_REASON: &str = "a connection allows 10,000 streams and is never closed for sending pings";
+const CLIENT_CERT_REASON: &str = "a member serves JSON directly, without a gRPC connection to itself";
+const AUTH_TOKEN_REASON: &str = "a token is valid until the password changes";
 
-const SOCKET_REUSE_REASON: &str = "a port is free again as soon as its process has ended";
-const RAFT_TIMEOUT_REASON: &str = "a member that does not answer is known by its heartbeats";
-const PEER_CLIENT_CERT_REASON: &str = "a member shows the others the certificate of --peer-cert-file";
+const SOCKET_REUSE_REASON: &str = "a port is free again as soon as its process exits";
+const RAFT_TIMEOUT_REASON: &str = "unresponsive members are detected by heartbeats";
+const PEER_CLIENT_CERT_REASON: &str = "a member authenticates to its peers with --peer-cert-file";
 const LOG_ROTATION_REASON: &str = "the log goes to standard error";
-const TRACING_REASON: &str = "there are no traces; /metrics tells how long requests take";
+const TRACING_REASON: &str = "there are no traces; /metrics reports request latency";
 
-/// Words that etcd takes in place of flags.
+/// Unsupported etcd subcommands, each with its alternative.
 pub(super) const UNSUPPORTED_COMMANDS: [(&str, &str); 2] = [
     (
         "gateway",
@@ -73,12 +73,12 @@ pub(super) const UNSUPPORTED_COMMANDS: [(&str, &str); 2] = [
     ),
 ];
 
-/// Clients of 0.x and of 2.x look for a member here.
+/// Default client URLs, for both etcd 2.x and 0.x clients.
 pub(crate) const DEFAULT_CLIENT_URLS: &str = "http://localhost:2379,http://localhost:4001";
-/// Other members do here.
+/// Default peer URL.
 pub(crate) const DEFAULT_PEER_URLS: &str = "http://localhost:2380";
 
-/// What etcd uses where `berth store` uses something else.
+/// etcd's defaults where they differ from those of `berth store`.
 const ETCD_DEFAULTS: [(&str, &str); 4] = [
     ("listen-client-urls", DEFAULT_CLIENT_URLS),
     ("listen-peer-urls", DEFAULT_PEER_URLS),
@@ -86,13 +86,13 @@ const ETCD_DEFAULTS: [(&str, &str); 4] = [
     ("discovery-fallback", "proxy"),
 ];
 
-/// Flags of the gateway alone have this in front.
+/// Prefix of the gateway-only flags.
 const GATEWAY_FLAG_PREFIX: &str = "proxy-";
 
-/// A flag and its help, which is empty if it does nothing.
+/// A flag's name, kind and help text; the help is empty for flags with no effect.
 pub(super) type Flag = (String, FlagKind, String);
 
-/// Every flag.
+/// All recognized etcd flags.
 pub(super) static FLAGS: LazyLock<Vec<Flag>> = LazyLock::new(|| {
     let store_command = command::<StoreFlags>();
     let gateway_command = command::<ProxyArgs>();
@@ -117,13 +117,13 @@ pub(super) static FLAGS: LazyLock<Vec<Flag>> = LazyLock::new(|| {
     shared.chain(etcd_only).collect()
 });
 
-/// The flags of a server, without their variables.
+/// Builds a clap command from a server's flags, with environment variables disabled.
 fn command<F: Args>() -> Command {
     let command = Command::new("etcd").no_binary_name(true);
     F::augment_args(command).mut_args(|flag| flag.env(Resettable::Reset))
 }
 
-/// The name that etcd has for a flag.
+/// etcd's name for a flag.
 fn etcd_name(flag: &Arg) -> &str {
     let aliases = flag.get_all_aliases().unwrap_or_default();
     let alias = aliases.first().copied();
@@ -144,13 +144,13 @@ fn default(flag: &Arg) -> Option<String> {
 }
 
 impl ParsedFlags {
-    /// What the line says of the flags of a server; an empty value counts as none.
+    /// Converts the parsed values into a server's clap flags; an empty value is treated as unset.
     pub(crate) fn flags<F: Args>(&self) -> Result<F, FlagError> {
         let command = command::<F>();
         let args = command.get_arguments().filter_map(|flag| {
             let long = flag.get_long()?;
             let given = self.get(etcd_name(flag)).filter(|value| !value.is_empty());
-            // No entries between two snapshots stand for the usual number.
+            // `--snapshot-count 0` means the default.
             let given = given.filter(|value| *value != "0" || etcd_name(flag) != "snapshot-count");
             if is_switch(flag) {
                 return (given == Some("true")).then(|| format!("--{long}"));
@@ -165,7 +165,7 @@ impl ParsedFlags {
     }
 }
 
-/// The refusal of a value, in Go's words.
+/// Converts a clap value error to the wording of Go's `flag` package.
 fn invalid_value_error(command: &Command, error: &clap::Error) -> FlagError {
     let text = |kind| match error.get(kind) {
         Some(ContextValue::String(text)) => text.as_str(),
@@ -187,35 +187,35 @@ fn invalid_value_error(command: &Command, error: &clap::Error) -> FlagError {
     parse_error(format!("invalid value {value:?} for flag -{flag}: {reason}"))
 }
 
-/// The flags that only etcd has, with their help if they do something.
+/// Flags that only etcd has, with help text for those that have an effect.
 const ETCD_ONLY_FLAGS: &[(&str, FlagKind, &str)] = &[
-    ("data-dir", FlagKind::Text, "Directory of the data (NAME.etcd)"),
+    ("data-dir", FlagKind::Text, "Data directory (NAME.etcd)"),
     (
         "log-level",
         FlagKind::Text,
-        "Least level of the log: debug, info, warn, error, panic or fatal (info)",
+        "Minimum log level: debug, info, warn, error, panic or fatal (info)",
     ),
     ("debug", FlagKind::Bool, "The same as --log-level debug"),
-    ("version", FlagKind::Bool, "Print the version and end"),
+    ("version", FlagKind::Bool, "Print the version and exit"),
     (
         "addr",
         FlagKind::Text,
-        "HOST:PORT, of 0.4: --advertise-client-urls",
+        "HOST:PORT, etcd 0.4 form of --advertise-client-urls",
     ),
     (
         "bind-addr",
         FlagKind::Text,
-        "HOST:PORT, of 0.4: --listen-client-urls",
+        "HOST:PORT, etcd 0.4 form of --listen-client-urls",
     ),
     (
         "peer-addr",
         FlagKind::Text,
-        "HOST:PORT, of 0.4: --initial-advertise-peer-urls",
+        "HOST:PORT, etcd 0.4 form of --initial-advertise-peer-urls",
     ),
     (
         "peer-bind-addr",
         FlagKind::Text,
-        "HOST:PORT, of 0.4: --listen-peer-urls",
+        "HOST:PORT, etcd 0.4 form of --listen-peer-urls",
     ),
     (
         "enable-v2",
@@ -224,7 +224,7 @@ const ETCD_ONLY_FLAGS: &[(&str, FlagKind, &str)] = &[
     ),
     (
         "logger",
-        FlagKind::OneOf(&["", "zap", "capnslog"], "the log has one form"),
+        FlagKind::OneOf(&["", "zap", "capnslog"], "there is only one log format"),
         "",
     ),
     ("log-outputs", LOG_OUTPUTS, ""),
@@ -241,12 +241,12 @@ const ETCD_ONLY_FLAGS: &[(&str, FlagKind, &str)] = &[
     ),
     (
         "wal-dir",
-        FlagKind::Unsupported("log and images are in --data-dir; mount the disk of your choice there"),
+        FlagKind::Unsupported("log and snapshots are in --data-dir; mount the disk of your choice there"),
         "",
     ),
     (
         "enable-pprof",
-        FlagKind::IgnoredBool("there are no profiles of Go; /metrics and /debug/vars have figures"),
+        FlagKind::IgnoredBool("there are no Go profiles; see /metrics and /debug/vars"),
         "",
     ),
     (
@@ -259,7 +259,7 @@ const ETCD_ONLY_FLAGS: &[(&str, FlagKind, &str)] = &[
         FlagKind::Removed("name the members with --initial-cluster"),
         "",
     ),
-    // Of 0.4, which 2.x takes and ignores.
+    // etcd 0.4 flags that 2.x accepts and ignores.
     ("cluster-active-size", LEGACY_FLAG, ""),
     ("cluster-remove-delay", LEGACY_FLAG, ""),
     ("cluster-sync-interval", LEGACY_FLAG, ""),
@@ -273,35 +273,34 @@ const ETCD_ONLY_FLAGS: &[(&str, FlagKind, &str)] = &[
     ("snapshot", LEGACY_BOOL_FLAG, ""),
     ("v", LEGACY_BOOL_FLAG, ""),
     ("vv", LEGACY_BOOL_FLAG, ""),
-    // What is always so here, or cannot be chosen.
+    // Behaviour that is always on or not configurable in Berth.
     (
         "strict-reconfig-check",
-        FlagKind::AlwaysOn("changes of the members that could cost the quorum are always refused"),
+        FlagKind::AlwaysOn("membership changes that could lose quorum are always rejected"),
         "",
     ),
-    (
-        "pre-vote",
-        FlagKind::AlwaysOn("elections always begin with it"),
-        "",
-    ),
+    ("pre-vote", FlagKind::AlwaysOn("pre-vote is always enabled"), ""),
     (
         "initial-election-tick-advance",
-        FlagKind::IgnoredBool("a member waits for the leader of its cluster as long as for one that is lost"),
+        FlagKind::IgnoredBool("a starting member waits the full election timeout"),
         "",
     ),
     (
         "max-snapshots",
-        FlagKind::Ignored("the newest two images are kept"),
+        FlagKind::Ignored("the newest two snapshots are kept"),
         "",
     ),
     (
         "max-wals",
-        FlagKind::Ignored("the log is kept as far back as the older image needs it"),
+        FlagKind::Ignored("the log is kept back to the older snapshot"),
         "",
     ),
     (
         "metrics",
-        FlagKind::OneOf(&["", "basic", "extensive"], "/metrics has all there are"),
+        FlagKind::OneOf(
+            &["", "basic", "extensive"],
+            "/metrics always includes all metrics",
+        ),
         "",
     ),
     (
@@ -311,28 +310,28 @@ const ETCD_ONLY_FLAGS: &[(&str, FlagKind, &str)] = &[
     ),
     (
         "experimental-initial-corrupt-check",
-        FlagKind::AlwaysOn("log and images are checked at every start"),
+        FlagKind::AlwaysOn("log and snapshots are checked at every start"),
         "",
     ),
     (
         "experimental-corrupt-check-time",
-        FlagKind::Ignored("log and images are checked at every start"),
+        FlagKind::Ignored("log and snapshots are checked at every start"),
         "",
     ),
     (
         "experimental-warning-apply-duration",
-        FlagKind::Ignored("/metrics tells how long requests take"),
+        FlagKind::Ignored("/metrics reports request latency"),
         "",
     ),
     (
         "experimental-enable-v2v3",
-        FlagKind::Unsupported("v2 has keys of its own"),
+        FlagKind::Unsupported("v2 has a separate keyspace"),
         "",
     ),
-    // Of 3.5.
+    // Flags added in etcd 3.5.
     (
         "listen-client-http-urls",
-        FlagKind::Unsupported("all that clients ask is HTTP: name the URLs in --listen-client-urls"),
+        FlagKind::Unsupported("all client traffic is HTTP: list the URLs in --listen-client-urls"),
         "",
     ),
     (
@@ -362,7 +361,7 @@ const ETCD_ONLY_FLAGS: &[(&str, FlagKind, &str)] = &[
     ),
     (
         "self-signed-cert-validity",
-        FlagKind::Ignored("certificates of its own making hold for ten years"),
+        FlagKind::Ignored("self-signed certificates are valid for ten years"),
         "",
     ),
     (
@@ -377,7 +376,7 @@ const ETCD_ONLY_FLAGS: &[(&str, FlagKind, &str)] = &[
     ),
     (
         "unsafe-no-fsync",
-        FlagKind::IgnoredBool("no write is answered before it is on the disk"),
+        FlagKind::IgnoredBool("writes are always synced to disk before they are acknowledged"),
         "",
     ),
     (
@@ -405,7 +404,7 @@ const ETCD_ONLY_FLAGS: &[(&str, FlagKind, &str)] = &[
         FlagKind::Ignored(TRACING_REASON),
         "",
     ),
-    // Of the v3 API.
+    // v3 API flags.
     (
         "enable-grpc-gateway",
         FlagKind::AlwaysOn("v3 is always served as JSON too"),
@@ -467,7 +466,7 @@ const ETCD_ONLY_FLAGS: &[(&str, FlagKind, &str)] = &[
     ("experimental-enable-lease-checkpoint", BACKEND_BOOL_FLAG, ""),
 ];
 
-/// The flags that do something, for the help.
+/// The flags that have an effect, with their help text.
 pub(crate) fn documented_flags() -> impl Iterator<Item = (&'static str, &'static str)> {
     let flags = FLAGS.iter().filter(|(_, _, help)| !help.is_empty());
     flags.map(|(name, _, help)| (name.as_str(), help.as_str()))

@@ -1,4 +1,4 @@
-//! Command lines of `etcd`, and what they come to.
+//! Tests how `etcd` command lines are converted to member settings.
 
 use super::*;
 
@@ -10,7 +10,7 @@ fn parse_settings(args: &str) -> Result<Settings, FlagError> {
     }
 }
 
-/// Listening for clients, told to clients, listening for members, told to members.
+/// Formats the client listen, client advertise, peer listen and peer advertise addresses.
 fn addresses(args: &str) -> String {
     let Settings { node, .. } =
         parse_settings(args).unwrap_or_else(|error| panic!("{args}: {}", error.message));
@@ -23,7 +23,7 @@ fn addresses(args: &str) -> String {
     listen.push("|".to_owned());
     listen.extend(node.advertise_client_urls);
     listen.push("|".to_owned());
-    // A name may stand for addresses of both families, in any order.
+    // A host name may resolve to IPv4 and IPv6 addresses in any order.
     listen.extend(node.peer_listen.first().map(|address| address.port().to_string()));
     listen.push("|".to_owned());
     listen.extend(node.advertise_peer_urls);
@@ -66,7 +66,7 @@ fn parses_name_timing_and_log_level() {
          --initial-cluster m0=http://127.0.0.1:9,m0=http://127.0.0.1:8 --initial-cluster-token t \
          --initial-advertise-peer-urls http://localhost:8,http://localhost:9",
     )
-    .expect("a sound command line");
+    .expect("a valid command line");
     let node = settings.node;
     assert_eq!(
         (node.name.as_str(), node.data_dir.as_path()),
@@ -81,7 +81,7 @@ fn parses_name_timing_and_log_level() {
     assert_eq!(settings.level, log::Level::Warn);
     let settings =
         parse_settings("--debug --snapshot-count 0 --listen-peer-urls http://127.0.0.1:1,http://127.0.0.1:2");
-    let settings = settings.expect("a sound command line");
+    let settings = settings.expect("a valid command line");
     assert_eq!(
         (settings.level, settings.node.snapshot_count),
         (log::Level::Debug, 10_000)
@@ -89,7 +89,7 @@ fn parses_name_timing_and_log_level() {
     assert_eq!(settings.node.peer_listen.len(), 2);
 }
 
-/// Words, and what is said to them.
+/// Invalid command lines and their expected error messages.
 const INVALID_COMMAND_LINES: &[(&str, &str)] = &[
     (
         "--listen-client-urls http://127.0.0.1:1",

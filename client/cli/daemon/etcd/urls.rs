@@ -1,4 +1,4 @@
-//! The addresses of a member: etcd's URLs, and the HOST:PORT of its first releases.
+//! A member's addresses: etcd's URL flags, and the legacy HOST:PORT flags of its early releases.
 
 use std::net::{SocketAddr, ToSocketAddrs};
 
@@ -6,18 +6,18 @@ use crate::args::StoreFlags;
 use crate::args::etcd::{DEFAULT_CLIENT_URLS, DEFAULT_PEER_URLS, FlagError, ParsedFlags, config_error};
 use crate::daemon::etcd::ETCD_DEFAULT_PEER_URLS;
 
-/// Where a member listens, and what it tells others.
+/// A member's listen and advertised URLs.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Urls {
     pub(crate) listen: Vec<String>,
     pub(crate) advertise: Vec<String>,
 }
 
-/// The flags for one kind of callers.
+/// Names of the address flags for either client or peer traffic.
 struct UrlFlags {
     listen: &'static str,
     advertise: &'static str,
-    /// Of 0.4.
+    /// Legacy flags from etcd 0.4.
     bind: &'static str,
     addr: &'static str,
 }
@@ -30,11 +30,11 @@ const CLIENT_NAMES: UrlFlags = UrlFlags {
 };
 
 impl Urls {
-    /// Those for clients.
+    /// The client URLs.
     pub(crate) fn clients(parsed: &ParsedFlags, flags: &StoreFlags) -> Result<Urls, FlagError> {
         let names = CLIENT_NAMES;
         let given = |name| parsed.get(name).is_some_and(|text| !text.is_empty());
-        // Who may become a gateway tells nobody where it is.
+        // A member that may fall back to gateway mode does not need advertised client URLs.
         let may_be_gateway = given("discovery") && flags.discovery_fallback == "proxy";
         if given(names.listen) && !given(names.advertise) && !given(names.addr) && !may_be_gateway {
             return Err(config_error(
@@ -44,13 +44,13 @@ impl Urls {
         Urls::for_gateway(parsed, flags)
     }
 
-    /// Those for clients of a gateway, of which nobody is told.
+    /// The client URLs of a gateway, which does not advertise them.
     pub(crate) fn for_gateway(parsed: &ParsedFlags, flags: &StoreFlags) -> Result<Urls, FlagError> {
         let is_secure = flags.tls.cert_file.is_some() || flags.tls.auto_tls;
         Urls::read(parsed, &CLIENT_NAMES, DEFAULT_CLIENT_URLS, is_secure)
     }
 
-    /// Those for other members.
+    /// The peer URLs.
     pub(crate) fn peers(parsed: &ParsedFlags, flags: &StoreFlags) -> Result<Urls, FlagError> {
         let names = UrlFlags {
             listen: "listen-peer-urls",
@@ -62,7 +62,7 @@ impl Urls {
         Urls::read(parsed, &names, DEFAULT_PEER_URLS, is_secure)
     }
 
-    /// Without a scheme, a certificate says whether it is https: `secure`.
+    /// Reads the URLs from the flags. Addresses without a scheme use https if `secure` is set.
     fn read(parsed: &ParsedFlags, names: &UrlFlags, default: &str, secure: bool) -> Result<Urls, FlagError> {
         let get = |name| parsed.get(name).filter(|text| !text.is_empty());
         for (url, old) in [(names.listen, names.bind), (names.advertise, names.addr)] {
@@ -89,7 +89,8 @@ impl Urls {
         Ok(Urls { listen, advertise })
     }
 
-    /// Whether these are what others are told. If that was not said, each of the usual addresses of a lone member will do.
+    /// Whether `urls` match the advertised URLs. If those were not set explicitly, any of etcd's default peer
+    /// URLs matches.
     pub(crate) fn advertises(&self, urls: &[String], is_explicit: bool) -> bool {
         let plain = |urls: &[String]| {
             let mut plain: Vec<String> = urls
@@ -107,7 +108,7 @@ impl Urls {
     }
 }
 
-/// Whether each URL of one list leads where one of the other does: names stand for addresses.
+/// Whether both URL lists point to the same addresses after name resolution.
 fn resolve_to_same_addresses(one: &[String], other: &[String]) -> bool {
     let resolve_all = |urls: &[String]| -> Vec<(String, Vec<SocketAddr>)> {
         let split = urls.iter().filter_map(|url| url.split_once("://"));
@@ -124,7 +125,7 @@ fn resolve_to_same_addresses(one: &[String], other: &[String]) -> bool {
     one.iter().all(|place| overlaps(place, &other)) && other.iter().all(|place| overlaps(place, &one))
 }
 
-/// URLs separated by commas.
+/// Parses and validates a comma-separated list of URLs.
 pub(crate) fn list(flag: &str, text: &str) -> Result<Vec<String>, FlagError> {
     let flag = format!("--{flag}");
     let urls: Vec<String> = text.split(',').map(|url| url.trim().to_owned()).collect();
@@ -134,7 +135,7 @@ pub(crate) fn list(flag: &str, text: &str) -> Result<Vec<String>, FlagError> {
     Ok(urls)
 }
 
-/// `http://HOST:PORT` or `https://HOST:PORT`, and nothing behind it.
+/// Requires `http://HOST:PORT` or `https://HOST:PORT`, without a path.
 pub(crate) fn check(flag: &str, url: &str) -> Result<(), FlagError> {
     let Some((scheme, rest)) = url.split_once("://") else {
         return Err(config_error(format!(
@@ -167,7 +168,7 @@ pub(crate) fn check(flag: &str, url: &str) -> Result<(), FlagError> {
     Ok(())
 }
 
-/// `HOST:PORT`; where the port is missing another one may take its place.
+/// Parses `HOST:PORT`, falling back to `port` if the port is missing.
 fn host_and_port(flag: &str, text: &str, port: Option<u16>) -> Result<(String, u16), FlagError> {
     let invalid = || config_error(format!("--{flag} {text:?}: it must be HOST:PORT"));
     let is_bracketed = text.starts_with('[') && text.ends_with(']');

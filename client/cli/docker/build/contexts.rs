@@ -1,4 +1,4 @@
-//! `--build-context`: further folders and images by name, which go to the engine with the files of the build.
+//! `--build-context`: additional named directories and images, sent to the engine with the main build context.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -11,10 +11,10 @@ use berth_images::{PackMode, pack_directory, pack_text};
 
 use super::excluded_paths;
 
-/// A folder, and what of it is left out.
+/// A context directory and its excluded paths.
 type ContextDirectory = (PathBuf, Vec<Vec<u8>>);
 
-/// What is sent besides the files of the build.
+/// The named contexts sent in addition to the main build context.
 #[derive(Debug, Default)]
 pub(super) struct Contexts {
     names: BTreeMap<String, NamedContext>,
@@ -22,7 +22,7 @@ pub(super) struct Contexts {
 }
 
 impl Contexts {
-    /// Reads the flags.
+    /// Parses the `--build-context` flags.
     pub(super) fn read(flags: &[String]) -> anyhow::Result<Self> {
         let mut contexts = Self::default();
         for flag in flags {
@@ -34,11 +34,11 @@ impl Contexts {
                 None => {
                     anyhow::ensure!(
                         !super::is_remote(value),
-                        "--build-context {flag}: only folders and images are taken"
+                        "--build-context {flag}: only directories and images are supported"
                     );
                     let directory =
                         fs::canonicalize(value).with_context(|| format!("--build-context {flag}"))?;
-                    anyhow::ensure!(directory.is_dir(), "--build-context {flag}: it is no folder");
+                    anyhow::ensure!(directory.is_dir(), "--build-context {flag}: not a directory");
                     let excluded = excluded_paths(&directory, &directory.join(".dockerignore"), "")?;
                     let number = contexts.directories.len().to_string();
                     contexts.directories.push((directory, excluded));
@@ -54,7 +54,7 @@ impl Contexts {
         self.names.is_empty()
     }
 
-    /// Adds them to the archive of the build.
+    /// Appends the named contexts to the build archive.
     pub(super) fn write(&self, writer: &mut dyn Write) -> io::Result<()> {
         if self.is_empty() {
             return Ok(());

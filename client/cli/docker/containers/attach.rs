@@ -1,4 +1,4 @@
-//! exec, attach, and start with its output.
+//! `exec`, `attach` and `start`, which can attach to a process's streams.
 
 use berth_sdk::{AttachStreams, EngineClient, SdkError, Size, WaitCondition};
 use berth_wire::docker::{DetachKeys, ExecConfig, ExecStart, Words};
@@ -11,7 +11,7 @@ use crate::docker::run_request::{Environment, environment};
 use crate::exit::{self, Failure, Outcome};
 use crate::terminal::{ForwardedSignals, note};
 
-/// What docker's client says where a person leaves.
+/// The message that docker's client prints on detach.
 const DETACH_MESSAGE: &str = "read escape sequence";
 
 pub(crate) async fn exec(global: &GlobalFlags, args: ExecArgs) -> Outcome {

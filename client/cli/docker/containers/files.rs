@@ -1,4 +1,4 @@
-//! cp, diff, export, commit: files of containers.
+//! Commands on container file systems: cp, diff, export, commit.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -12,11 +12,11 @@ use crate::args::{CommitArgs, CpArgs, DiffArgs, ExportContainerArgs, GlobalFlags
 use crate::exit::{Failure, Outcome};
 use crate::terminal::{print, print_line};
 
-/// Go's bits for kinds of files in a mode.
+/// File type bits of Go's `os.FileMode`.
 const GO_MODE_DIR: u32 = 1 << 31;
 const GO_MODE_SYMLINK: u32 = 1 << 27;
 
-/// One side of a copy.
+/// The source or destination of `berth cp`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum CopySide<'a> {
     /// A tar archive on standard input or output.
@@ -26,7 +26,7 @@ enum CopySide<'a> {
 }
 
 impl<'a> CopySide<'a> {
-    /// As docker reads it: a colon behind a name without slashes makes it one of a container.
+    /// Parses as docker does: a name without slashes followed by a colon denotes a container path.
     fn parse(text: &'a str) -> Self {
         match text.split_once(':') {
             _ if text == "-" => Self::Stream,
@@ -69,7 +69,7 @@ pub(crate) async fn copy(global: &GlobalFlags, args: CpArgs) -> Outcome {
     Ok(0)
 }
 
-/// Directory and last name of a path.
+/// Splits a path into its directory and base name.
 fn split(path: &str) -> (&str, &str) {
     let path = path.trim_end_matches('/');
     match path.rsplit_once('/') {
@@ -83,7 +83,7 @@ fn usage_error(text: String) -> Failure {
     Failure::usage(text)
 }
 
-/// Whether a directory's contents are meant, and not itself.
+/// Whether the path refers to a directory's contents (`DIR/.`) instead of the directory itself.
 fn is_contents_path(path: &str) -> bool {
     path == "." || path.ends_with("/.")
 }
@@ -119,7 +119,7 @@ async fn from_container(
         }
         Some(_) | None => {
             let (parent, target_name) = split(target);
-            // The archive of `dir/.` has its names below a dot.
+            // Entries in the archive of `dir/.` are named `./...`.
             let entry_name = if is_contents_path(&path) {
                 "."
             } else {
@@ -137,7 +137,7 @@ async fn from_container(
         .as_ref()
         .is_some_and(|(entry_name, _)| entry_name == ".")
     {
-        // A new directory takes the contents.
+        // Create the target directory and unpack the contents into it.
         std::fs::create_dir(local_path)?;
         let into = Unpack {
             into: local_path.to_owned(),
@@ -153,7 +153,7 @@ async fn stat_existing(client: &EngineClient, name: &str, path: &str) -> Result<
     match client.stat(name, path).await? {
         Some(stat) => Ok(stat),
         None => {
-            // Tells a container that is not there from a path that is not.
+            // Distinguish a missing container from a missing path.
             client.inspect(name).await?;
             Err(usage_error(format!("{name}:{path}: no such file or directory")))
         }
@@ -285,7 +285,7 @@ pub(crate) async fn commit(global: &GlobalFlags, args: CommitArgs) -> Outcome {
     Ok(0)
 }
 
-/// A port of a registry has a colon, too, but a slash follows it.
+/// Splits an image reference into name and tag. A colon with a later slash is a registry port, not a tag.
 pub(crate) fn name_and_tag(reference: &str) -> (String, Option<String>) {
     match reference.rsplit_once(':') {
         Some((name, tag)) if !tag.contains('/') => (name.to_owned(), Some(tag.to_owned())),

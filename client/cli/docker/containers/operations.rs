@@ -1,4 +1,4 @@
-//! logs, events, wait, port, rename, update.
+//! The commands logs, events, wait, port, rename and update.
 
 use berth_engine::clock;
 use berth_sdk::{EventsOptions, LogsOptions, WaitCondition};
@@ -15,7 +15,7 @@ use crate::exit::{self, Failure, Outcome};
 use crate::format::Format;
 use crate::terminal::{print, print_line, report, write_frame};
 
-/// A time from the command line as the engine takes it.
+/// Converts a time argument to the engine's timestamp format.
 pub(crate) fn parse_time_flag(flag: &str, text: Option<&str>) -> Result<Option<String>, Failure> {
     let read = |text: &str| {
         to_unix_timestamp(text, clock::now()).ok_or_else(|| {
@@ -27,7 +27,7 @@ pub(crate) fn parse_time_flag(flag: &str, text: Option<&str>) -> Result<Option<S
     text.map(read).transpose()
 }
 
-/// The number of lines; none for all of them. A number below zero is all, as in docker.
+/// Parses `--tail`; `None` means all lines, as does a negative number in docker.
 pub(crate) fn tail(text: &str) -> Result<Option<u64>, Failure> {
     match text.parse::<i64>() {
         Ok(lines) => Ok(u64::try_from(lines).ok()),
@@ -90,7 +90,7 @@ pub(crate) async fn events(global: &GlobalFlags, args: EventsArgs) -> Outcome {
     Ok(0)
 }
 
-/// An event as docker's client writes it, with the time in UTC.
+/// Formats an event like docker's client, with the time in UTC.
 pub(crate) fn event(event: &EventMessage) -> String {
     let attributes: Vec<String> = event
         .actor

@@ -1,4 +1,4 @@
-//! run and create; texts and exit codes are docker's.
+//! `run` and `create`; messages and exit codes match docker's.
 
 use std::fs::File;
 use std::io::Write;
@@ -16,7 +16,7 @@ use crate::docker::run_request::{Environment, Streams, create_request};
 use crate::exit::{self, ENGINE_ERROR, Failure, Outcome};
 use crate::terminal::{ForwardedSignals, print_line, report};
 
-/// What docker's client says where -it is used without a terminal.
+/// docker's error message for `-it` without a terminal.
 const NO_TTY: &str = "the input device is not a TTY";
 
 fn engine_failure(error: impl Into<anyhow::Error>) -> Failure {
@@ -68,7 +68,7 @@ async fn create_container(
         code: ENGINE_ERROR,
         ..failure
     })?;
-    // Made first: a file that is there already must not cost a container.
+    // Create the cidfile first, so that no container is left behind if it already exists.
     let cidfile = args
         .cidfile
         .as_ref()
@@ -99,7 +99,7 @@ async fn create_container(
     Ok((client, created))
 }
 
-/// What the engine says of an image that it has not; everything else that is not there has other words.
+/// Whether the error is a 404 for a missing image; other 404s have different messages.
 fn is_missing_image(error: &SdkError) -> bool {
     error.engine_status() == Some(404) && error.to_string().contains("No such image")
 }
@@ -111,7 +111,8 @@ fn with_engine_exit_code(failure: Failure) -> Failure {
     }
 }
 
-/// Attach and wait come before the start, so that neither output nor end can be missed.
+/// Runs the container in the foreground. Attach and wait precede the start, so neither output nor the exit
+/// can be missed.
 pub(crate) async fn foreground(client: &EngineClient, id: &str, args: &RunArgs, keys: DetachKeys) -> Outcome {
     let signals = args.more.sig_proxy.then(ForwardedSignals::new);
     let mut signals = signals.transpose().map_err(engine_failure)?;

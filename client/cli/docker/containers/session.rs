@@ -1,4 +1,4 @@
-//! A person at a process: input, output, signals, and the terminal if it has one.
+//! An interactive session with a process: input, output, signals and an optional TTY.
 
 use std::future::pending;
 use std::io;
@@ -13,14 +13,14 @@ use tokio::sync::oneshot;
 
 use crate::terminal::{ForwardedSignals, report, write_frame};
 
-/// What is read of standard input at a time.
+/// Read buffer size for standard input.
 const INPUT_CHUNK_BYTES: usize = 32 * 1024;
 
-/// How often the first size of a terminal is told, and the pause after a refusal: the process may not be there yet.
+/// Attempts and retry delay for the initial TTY resize; the process may not have started yet.
 const RESIZE_ATTEMPTS: u32 = 10;
 const RESIZE_RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// Whose process it is.
+/// The container or exec instance that a session is attached to.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum SessionTarget<'a> {
     Container(&'a str),
@@ -32,11 +32,11 @@ pub(super) enum SessionTarget<'a> {
 pub(super) enum SessionEnd {
     /// All output was read.
     OutputClosed,
-    /// The person left; the process goes on.
+    /// The user detached; the process keeps running.
     Detached,
 }
 
-/// What a session is.
+/// The settings of an attached session.
 pub(super) struct Session<'a> {
     pub(super) client: &'a EngineClient,
     pub(super) target: SessionTarget<'a>,
@@ -45,13 +45,14 @@ pub(super) struct Session<'a> {
     pub(super) keys: DetachKeys,
 }
 
-/// Whether a terminal was asked for that this side cannot give.
+/// Whether an interactive TTY was requested but stdin is not a terminal.
 pub(super) fn lacks_terminal(tty: bool, stdin: bool) -> bool {
     tty && stdin && !stdin_is_terminal()
 }
 
 impl Session<'_> {
-    /// Carries input and output until one of them ends it. Signals go to the container, where they are given.
+    /// Relays input and output until the output closes or the user detaches. Forwards `signals` to the
+    /// container, if given.
     pub(super) async fn run(
         &self,
         attached: Attached,
@@ -95,7 +96,7 @@ impl Session<'_> {
         end
     }
 
-    /// A signal goes to the container; those for further processes are this process's own.
+    /// Forwards a signal to the container; exec sessions do not forward signals.
     pub(super) async fn forward(&self, signal: &str) {
         let SessionTarget::Container(id) = self.target else {
             return;
@@ -132,8 +133,8 @@ async fn copy_output(attached: &mut Attached) -> io::Result<()> {
     Ok(())
 }
 
-/// Sends standard input; its end is that of the process's. Without it the input ends at once. `leave` ends the session: by keys, or
-/// because there is more input that cannot be read.
+/// Forwards stdin and its EOF to the process; if not interactive, closes the process's stdin immediately.
+/// `detach_tx` ends the session on the detach keys or a read error.
 async fn forward_stdin(
     input: Option<AttachedInput>,
     interactive: bool,
@@ -147,14 +148,14 @@ async fn forward_stdin(
         Ok(false)
     };
     if !matches!(copied, Ok(false)) {
-        // Nobody listens any more when all has ended.
+        // The receiver is gone if the session has already ended.
         let _ = detach_tx.send(copied.map(drop));
         return;
     }
     drop(input.shutdown().await);
 }
 
-/// True when the keys were typed that leave.
+/// Copies stdin to the process; returns true if the detach keys were typed.
 async fn copy_input(input: &mut AttachedInput, mut keys: Option<DetachKeys>) -> io::Result<bool> {
     let mut stdin = tokio::io::stdin();
     let mut chunk = vec![0; INPUT_CHUNK_BYTES];

@@ -1,9 +1,9 @@
-//! Times as people say them to logs and events, and as the engine takes them: Unix seconds with a fraction. Pure.
+//! Converts the time arguments of logs and events to the engine's format, fractional Unix seconds. No I/O.
 
 use berth_engine::clock::{NANOS_PER_SECOND, parse_since};
 
-/// Turns Unix seconds, a date (RFC 3339, or the beginning of one, in UTC unless it says otherwise) or an age (`1h30m`) into
-/// Unix seconds. `now` is in nanoseconds. `None` for any other text.
+/// Converts Unix seconds, a date (RFC 3339 or a prefix of it, UTC by default) or an age (`1h30m`) to Unix
+/// seconds. `now` is in nanoseconds. Returns `None` for other input.
 pub(crate) fn to_unix_timestamp(text: &str, now: i64) -> Option<String> {
     let nanos = parse_since(text, now).filter(|nanos| *nanos >= 0)?;
     let (seconds, fraction) = (nanos / NANOS_PER_SECOND, nanos % NANOS_PER_SECOND);

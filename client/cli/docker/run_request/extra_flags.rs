@@ -1,4 +1,4 @@
-//! Health checks, logs and streams.
+//! Converts the health check, logging, attach and other additional `run` flags.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ pub(crate) struct Streams {
 }
 
 impl Streams {
-    /// Those that were named; else the output, and the input with `-i`; none of them in the background.
+    /// The streams given with `--attach`. Defaults to stdout and stderr, plus stdin with `-i`; none when detached.
     pub(crate) fn from_args(args: &RunArgs) -> Self {
         let foreground = !args.detach;
         let named = |name: &str| args.more.attach.iter().any(|one| one.eq_ignore_ascii_case(name));
@@ -37,7 +37,7 @@ impl Streams {
     }
 }
 
-/// What the flags say about the container itself.
+/// Applies the health check and label file flags to the `ContainerConfig`.
 pub(super) fn apply_to_container_config(
     config: &mut ContainerConfig,
     args: &ExtraRunArgs,
@@ -55,13 +55,13 @@ pub(super) fn apply_to_container_config(
             .collect();
         labels.extend(pairs("--label-file", &lines, true)?);
     }
-    // Flags win.
+    // `--label` overrides `--label-file`.
     labels.append(&mut config.labels);
     config.labels = labels;
     Ok(())
 }
 
-/// What they say about its place on the host.
+/// Applies the additional flags to the `HostConfig`.
 pub(super) fn apply_to_host_config(host: &mut HostConfig, args: &ExtraRunArgs) -> Result<(), FlagError> {
     let text = |value: &Option<String>| value.clone().unwrap_or_default();
     host.log_config = log(args)?;
@@ -85,7 +85,7 @@ pub(super) fn apply_to_host_config(host: &mut HostConfig, args: &ExtraRunArgs) -
     Ok(())
 }
 
-/// Capabilities as docker's client writes them: by their full names, in order, each once.
+/// Normalizes capabilities like docker's client: full names, sorted and deduplicated.
 pub(super) fn capabilities(texts: &[String]) -> Option<Words> {
     let full = texts.iter().map(|text| match text.trim().to_ascii_uppercase() {
         text if text == "ALL" || text.starts_with("CAP_") => text,
@@ -95,7 +95,7 @@ pub(super) fn capabilities(texts: &[String]) -> Option<Words> {
     (!all.is_empty()).then(|| Words(all.into_iter().collect()))
 }
 
-/// Hosts as `NAME:ADDRESS`; `NAME=ADDRESS` is the same, and an IPv6 address may have brackets.
+/// Normalizes `--add-host` values to `NAME:ADDRESS`; also accepts `NAME=ADDRESS` and bracketed IPv6 addresses.
 pub(super) fn extra_hosts(texts: &[String]) -> Result<Vec<String>, FlagError> {
     let one = |text: &String| match text.split_once('=').or_else(|| text.split_once(':')) {
         Some((name, address)) if !name.is_empty() => {
@@ -110,7 +110,7 @@ pub(super) fn extra_hosts(texts: &[String]) -> Result<Vec<String>, FlagError> {
 fn log(args: &ExtraRunArgs) -> Result<LogConfig, FlagError> {
     let driver = args.log_driver.clone().unwrap_or_default();
     if driver == "none" && !args.log_opt.is_empty() {
-        let reason = "there are no options of the driver none";
+        let reason = "the log driver none takes no options";
         return Err(flag_error("--log-opt", &args.log_opt.join(" "), reason));
     }
     Ok(LogConfig {
@@ -146,7 +146,9 @@ fn health(args: &ExtraRunArgs) -> Result<Option<HealthConfig>, FlagError> {
     }
     let time = |(flag, text): (&'static str, &Option<String>)| match text.as_deref() {
         None => Ok(0),
-        Some(text) => nanoseconds(text).ok_or_else(|| flag_error(flag, text, "it is no time, such as 1m30s")),
+        Some(text) => {
+            nanoseconds(text).ok_or_else(|| flag_error(flag, text, "it must be a duration such as 1m30s"))
+        }
     };
     let [interval, timeout, start_period, start_interval] = times.map(time);
     let retries = args.health_retries.unwrap_or(0);

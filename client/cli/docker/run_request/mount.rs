@@ -1,4 +1,4 @@
-//! `--mount`: fields of one mount, separated by commas.
+//! Parses `--mount`: the comma-separated fields of one mount.
 
 use berth_wire::docker::{BindOptions, Mount, TmpfsOptions, VolumeDriver, VolumeOptions};
 use berth_wire::size;
@@ -106,7 +106,7 @@ fn tmpfs(mount: &mut Mount) -> &mut TmpfsOptions {
     mount.tmpfs_options.get_or_insert_default()
 }
 
-/// A key alone is true.
+/// Parses a boolean option; a key without a value is true.
 fn boolean(value: Option<&str>) -> Option<bool> {
     match value {
         None | Some("1" | "t" | "T" | "true" | "TRUE" | "True") => Some(true),
@@ -115,7 +115,7 @@ fn boolean(value: Option<&str>) -> Option<bool> {
     }
 }
 
-/// Parts between commas; one in double quotes may have commas, and double quotes written twice.
+/// Splits CSV fields; a double-quoted field may contain commas and doubled quotes.
 fn fields(text: &str) -> Result<Vec<String>, String> {
     let mut all = Vec::new();
     let mut chars = text.chars().peekable();

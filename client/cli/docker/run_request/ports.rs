@@ -1,4 +1,4 @@
-//! `--publish` and `--expose`.
+//! Parses `--publish` and `--expose`.
 
 use berth_wire::ports::Ports;
 

@@ -1,4 +1,4 @@
-//! Words of `berth run` and the parts of the request that they make.
+//! Tests how `berth run` flags map to the create request.
 
 use std::io;
 use std::path::Path;
@@ -8,7 +8,7 @@ use clap::Parser;
 use super::*;
 use crate::args::{Cli, Command};
 
-/// The request of a command line, as JSON without everything that is empty; or the error.
+/// Returns a command line's request as JSON without empty fields, or the error message.
 fn check(flags: &str) -> String {
     let flags = flags.split_whitespace().map(str::to_owned);
     let line = ["berth", "run"].map(str::to_owned).into_iter().chain(flags);
@@ -35,7 +35,7 @@ fn check(flags: &str) -> String {
     }
 }
 
-/// Drops what says nothing, and what every request says.
+/// Removes empty fields and fields common to every request.
 fn shrink(value: serde_json::Value) -> serde_json::Value {
     use serde_json::Value;
     let Value::Object(map) = value else { return value };
@@ -115,7 +115,7 @@ fn errors_name_the_invalid_flag() {
         ),
         (
             "-p x::80 app",
-            r#"--publish "x::80": the address of the host is no IP address"#,
+            r#"--publish "x::80": the host address is not an IP address"#,
         ),
         (
             "-p 1-2:80-82 app",
@@ -131,11 +131,11 @@ fn errors_name_the_invalid_flag() {
         ),
         (
             "--cpus x app",
-            r#"--cpus "x": it is no number of CPUs, such as 0.5"#,
+            r#"--cpus "x": expected a number of CPUs, such as 0.5"#,
         ),
         (
             "-e =x app",
-            r#"--env "=x": the name of the variable is missing or has a blank in it"#,
+            r#"--env "=x": the name of the variable is missing or contains whitespace"#,
         ),
         ("--env-file none app", r#"--env-file "none": entity not found"#),
         (

@@ -1,4 +1,4 @@
-//! From the words of `berth container update` to its request; what is 0 or empty there stays as it is.
+//! Converts `berth container update` flags into a request; zero or empty fields mean unchanged.
 
 use berth_wire::docker::{HostConfig, RestartPolicy};
 use berth_wire::size;
@@ -6,10 +6,10 @@ use berth_wire::size;
 use super::{FlagError, flag_error, restart_policy};
 use crate::args::UpdateContainerArgs;
 
-/// The request that these words ask for.
+/// Builds the container update request from the flags.
 ///
 /// # Errors
-/// The first flag that cannot be understood.
+/// Fails on the first invalid flag.
 pub(crate) fn update_request(args: &UpdateContainerArgs) -> Result<HostConfig, FlagError> {
     let size = |flag, text: &Option<String>| match text.as_deref() {
         None => Ok(0),

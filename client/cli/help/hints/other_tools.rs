@@ -1,13 +1,13 @@
-//! Words that people bring from etcdctl's v3 API, consul, docker and redis-cli, and what does the same here.
+//! Maps commands and flags of etcdctl v3, consul, docker and redis-cli to their berth equivalents.
 
 use Suggestion::{Instead, Unsupported};
 
-/// What a word comes to here.
+/// The suggestion for another tool's command.
 #[derive(Debug, Clone, Copy)]
 enum Suggestion {
-    /// A command line that does the same.
+    /// The equivalent berth command line.
     Instead(&'static str),
-    /// Why there is none.
+    /// There is no equivalent; the string gives the reason.
     Unsupported(&'static str),
 }
 
@@ -22,9 +22,15 @@ const COMMANDS: [(&str, Suggestion); 69] = [
     ("snapshot", Instead("backup FILE")),
     ("make-mirror", Instead("export KEY")),
     ("move-leader", Instead("member move-leader")),
-    ("compaction", Unsupported("the store drops old changes by itself")),
-    ("compact", Unsupported("the store drops old changes by itself")),
-    ("defrag", Unsupported("the store gives room back by itself")),
+    (
+        "compaction",
+        Unsupported("the store compacts its history automatically"),
+    ),
+    (
+        "compact",
+        Unsupported("the store compacts its history automatically"),
+    ),
+    ("defrag", Unsupported("the store reclaims space automatically")),
     // consul
     ("kv", Instead("get KEY")),
     ("agent", Instead("dev")),
@@ -61,7 +67,7 @@ const COMMANDS: [(&str, Suggestion); 69] = [
     ("trust", Unsupported("images are not signed here")),
     (
         "secret",
-        Unsupported("a file does it: run --volume, or secrets of a compose file"),
+        Unsupported("use a file: run --volume, or secrets of a compose file"),
     ),
     // redis-cli
     ("keys", Instead("ls --recursive /")),
@@ -83,7 +89,7 @@ const COMMANDS: [(&str, Suggestion); 69] = [
     ("flushall", Instead("rm --recursive KEY")),
     ("flushdb", Instead("rm --recursive KEY")),
     ("ping", Instead("cluster-health")),
-    // Everybody's.
+    // Generic command names.
     ("add", Instead("set KEY VALUE")),
     ("delete", Instead("rm KEY")),
     ("remove", Instead("rm KEY")),
@@ -94,7 +100,7 @@ const COMMANDS: [(&str, Suggestion); 69] = [
     ("serve", Instead("dev")),
 ];
 
-/// Flags of etcdctl's v3 API, with the command that they stand behind, or none for all.
+/// etcdctl v3 flags: the command they apply to (empty for any), the flag, and the berth equivalent.
 const FLAGS: [(&str, &str, &str); 11] = [
     ("get", "--prefix", "tree KEY"),
     ("get", "--from-key", "ls --recursive KEY"),
@@ -109,7 +115,7 @@ const FLAGS: [(&str, &str, &str); 11] = [
     ("", "-w", "--output json COMMAND"),
 ];
 
-/// What to type in the place of a command that is another program's.
+/// Suggests the berth equivalent of another tool's command.
 pub(super) fn command(name: &str) -> Option<String> {
     let (_, suggestion) = COMMANDS.iter().find(|(word, _)| *word == name)?;
     Some(match suggestion {
@@ -121,7 +127,7 @@ pub(super) fn command(name: &str) -> Option<String> {
     })
 }
 
-/// What to type in the place of a flag that is another program's.
+/// Suggests the berth equivalent of another tool's flag.
 pub(super) fn flag(command: &str, name: &str) -> Option<String> {
     let mut flags = FLAGS.iter();
     let found = flags.find(|(of, flag, _)| *flag == name && (*of == command || of.is_empty()));
@@ -135,7 +141,7 @@ mod tests {
     use super::*;
     use crate::args::Cli;
 
-    /// Every flag and command of a line is there.
+    /// Asserts that every command and flag in `line` exists.
     fn assert_valid(line: &str) {
         let root = Cli::command();
         let mut command = &root;
@@ -178,7 +184,7 @@ mod tests {
             );
             assert_valid(line);
         }
-        let hint = command("put").expect("an answer");
+        let hint = command("put").expect("a suggestion");
         assert_eq!(
             hint,
             "there is no command 'put': 'set' does it, as in: berth set KEY VALUE"

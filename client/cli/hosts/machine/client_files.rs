@@ -1,5 +1,5 @@
-//! What docker's client needs for a machine: three files in the user's home, and the variables or flags that name them. The machine is
-//! its own authority, and whoever has a root shell there gets a certificate.
+//! Docker client configuration for a machine: three TLS files in the user's home, and the variables or flags
+//! that point to them. Each machine is its own CA, and anyone with a root shell on it can get a certificate.
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write as _};
@@ -15,7 +15,7 @@ use super::show::url;
 use crate::args::{MachineEnvArgs, UserShell};
 use crate::terminal::print;
 
-/// In the order in which the machine prints them. The last one shows that all are there.
+/// The TLS files, in the order that the machine prints them. If the last one exists, all do.
 const FILES: [&str; 3] = ["ca.pem", "cert.pem", "key.pem"];
 
 const VARIABLES: [&str; 4] = [
@@ -25,7 +25,7 @@ const VARIABLES: [&str; 4] = [
     "DOCKER_MACHINE_NAME",
 ];
 
-/// The folder has the host's id in its name: another machine may get the same name later.
+/// The certificate directory. Its name includes the host ID, because a machine name can be reused.
 pub(super) fn cert_dir(machine: &Machine) -> anyhow::Result<PathBuf> {
     let home = std::env::home_dir().context("this user has no home for certificates")?;
     let id: String = machine
@@ -48,7 +48,7 @@ pub(super) fn fetch(machine: &Machine) -> anyhow::Result<PathBuf> {
     let parts: Vec<&str> = parts.collect();
     ensure!(
         parts.len() == FILES.len(),
-        "{} has given no certificate",
+        "{} returned no certificate",
         machine.name
     );
     remove(machine)?;
@@ -108,7 +108,7 @@ pub(super) fn env(machines: &Machines, args: &MachineEnvArgs) -> anyhow::Result<
         _ => UserShell::Bash,
     });
     let Some(name) = args.name.as_ref().filter(|_| !args.unset) else {
-        ensure!(args.unset, "name a machine, or say --unset");
+        ensure!(args.unset, "name a machine, or use --unset");
         return Ok(print(&script(shell, [None; 4], "-u"))?);
     };
     let machine = machines.find(name)?;
@@ -120,7 +120,7 @@ pub(super) fn env(machines: &Machines, args: &MachineEnvArgs) -> anyhow::Result<
     ))?)
 }
 
-/// Lines that set the variables, or unset those without a value.
+/// Shell commands that set the variables, or unset those without a value.
 fn script(shell: UserShell, values: [Option<&str>; 4], args: &str) -> String {
     let escaped = |value: &str, special_chars: &str| -> String {
         value
@@ -151,7 +151,7 @@ fn script(shell: UserShell, values: [Option<&str>; 4], args: &str) -> String {
             UserShell::Fish => {
                 format!("# Run this command to configure your shell:\n# eval (berth machine env {args})\n")
             }
-            // Its interactive shell knows no comments.
+            // Interactive tcsh does not support comments.
             UserShell::Tcsh => String::new(),
         }
 }

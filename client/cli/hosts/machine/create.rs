@@ -1,4 +1,4 @@
-//! From an address to a host of the cluster. Each step can be done twice, so that a `create` that was cut short is simply repeated.
+//! Provisions a machine and joins it to the cluster. Every step is idempotent, so an interrupted `create` can be rerun.
 
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -15,7 +15,7 @@ use crate::terminal::note;
 /// The oldest Linux with all system calls that the engine needs.
 const MIN_KERNEL_VERSION: (u32, u32) = (5, 12);
 
-/// The longest name: that of a host.
+/// Maximum length of a machine name, the same as for a host name.
 const MAX_NAME_LEN: usize = 59;
 
 const SYSTEMD_UNIT: &str = "[Unit]
@@ -42,7 +42,7 @@ impl Machines {
                 .all(|character| character.is_ascii_alphanumeric() || "-.".contains(character));
         ensure!(
             is_name && name.len() <= MAX_NAME_LEN,
-            "{name:?} is no name of a host: it has up to {MAX_NAME_LEN} letters, digits, dots and dashes"
+            "{name:?} is not a valid host name: use up to {MAX_NAME_LEN} letters, digits, dots and dashes"
         );
         ensure!(self.find(name).is_err(), "machine {name:?} already exists");
         let mut machine = match args.driver {
@@ -57,7 +57,7 @@ impl Machines {
         machine.names.extend(args.tls_san.iter().cloned());
         let provisioned = self.provision(&mut machine, args).await;
         if provisioned.is_err() && args.driver != DriverName::Generic {
-            // The first failure is the one to tell.
+            // Ignore cleanup errors so that the original error is reported.
             drop(local::destroy(&machine));
             if !machine.host.is_empty() {
                 drop(self.engine.remove_host(&machine.host, true).await);
@@ -122,13 +122,13 @@ impl Machines {
         }
         let host = host.context("the machine has joined, and does not list itself")?;
         machine.host = host;
-        // The record comes last: with it, the command cannot be repeated.
+        // Write the machine record last: once it exists, `create` cannot be rerun.
         client_files::fetch(machine)?;
         Ok(self.engine.add_machine(machine).await?)
     }
 }
 
-/// The id that a machine has as a host; none if it belongs to no cluster, or has no berth.
+/// The machine's cluster host ID; `None` if it is not in a cluster or berth is not installed.
 fn remote_host_id(shell: &Shell<'_>) -> Option<String> {
     let rows: Vec<HostRow> =
         serde_json::from_str(&shell.service(&["berth", "--output", "json", "hosts"]).ok()?).ok()?;
@@ -155,7 +155,7 @@ fn generic(args: &MachineCreateArgs) -> anyhow::Result<Machine> {
         key: file("--generic-ssh-key", &args.generic_ssh_key)?,
         config: file("--generic-ssh-config", &args.generic_ssh_config)?,
     };
-    // The address may be a name that only ssh's settings know.
+    // The address may be an alias from the ssh config.
     let output = ssh(&access, &["-G"])
         .stdin(Stdio::null())
         .output()
@@ -175,13 +175,13 @@ fn generic(args: &MachineCreateArgs) -> anyhow::Result<Machine> {
     })
 }
 
-/// Refuses a machine on which this program cannot run; returns whether it has systemd.
+/// Checks that this binary can run on the machine; returns whether it has systemd.
 pub(super) fn check_compatible(shell: &Shell<'_>) -> anyhow::Result<bool> {
     let name = &shell.machine.name;
     let described = shell.service(&["describe"])?;
-    // A login may print a greeting first.
+    // The login shell may print a banner first.
     let [.., system, processor, release, manager, package] = described.lines().collect::<Vec<_>>()[..] else {
-        bail!("{name} does not say what it is: {described:?}");
+        bail!("{name} returned unexpected system information: {described:?}");
     };
     let own = rustix::system::uname();
     let own = own.machine().to_string_lossy();
@@ -211,7 +211,7 @@ pub(super) fn check_compatible(shell: &Shell<'_>) -> anyhow::Result<bool> {
 fn settings(machine: &Machine, args: &MachineCreateArgs) -> anyhow::Result<String> {
     let mut table = Table::new();
     let mut add = |name: &str, value: &str| {
-        // A switch takes no text.
+        // Boolean flags must be TOML booleans, not strings.
         let value = value
             .parse::<bool>()
             .map_or_else(|_| Value::from(value), Value::from);
@@ -262,7 +262,7 @@ fn settings(machine: &Machine, args: &MachineCreateArgs) -> anyhow::Result<Strin
     Ok(table.to_string())
 }
 
-/// Gives a machine a new authority and certificate, and this user a new one too.
+/// Regenerates a machine's CA and server certificate, and fetches a new client certificate.
 pub(super) fn regenerate_certs(machine: &Machine) -> anyhow::Result<()> {
     let shell = Shell::for_machine(machine)?;
     shell.service(&["certify", &machine.names.join(",")])?;

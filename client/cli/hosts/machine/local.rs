@@ -1,6 +1,6 @@
-//! The driver `local`: a machine in namespaces of this host, to try a cluster out. It shares the kernel and most files with this host,
-//! reaches no network beyond it, and has its own programs, data and log in one folder. Virtual machines (`qemu.rs`) have their
-//! folders and addresses in the same way.
+//! The `local` driver: a machine made of namespaces on this host, for trying out a cluster. It shares the
+//! host's kernel and most files, has no external network access, and keeps its binaries, data and log in one
+//! directory. Virtual machines (`qemu.rs`) use the same directory and address scheme.
 
 use std::fs;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -16,14 +16,14 @@ use super::shell::Shell;
 const LOCAL: &str = concat!(include_str!("bridge.sh"), include_str!("local.sh"));
 const QEMU: &str = concat!(include_str!("bridge.sh"), include_str!("qemu.sh"));
 
-/// The addresses of local machines but for their last part; that of the bridge ends in 1. `bridge.sh` has the same.
+/// The /24 prefix of local machine addresses; the bridge is `.1`. Must match `bridge.sh`.
 const SUBNET_PREFIX: &str = "198.19.255";
 
 pub(super) fn directory(machine: &Machine) -> &str {
     machine.driver.home().map_or("", |(_, directory)| directory)
 }
 
-/// Does an action of the driver's script, which is the first of the words.
+/// Runs the driver's script; the first argument is the action.
 pub(super) fn script(machine: &Machine, args: &[&str]) -> anyhow::Result<String> {
     let (script, requirements) = if matches!(machine.driver, MachineDriver::Qemu { .. }) {
         (
@@ -51,7 +51,7 @@ pub(super) fn script(machine: &Machine, args: &[&str]) -> anyhow::Result<String>
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
-/// The record of a new one, in a new folder below `parent`.
+/// Builds a new machine's record and creates its directory under `parent`.
 pub(super) async fn plan(machines: &Machines, name: &str, parent: &Path) -> anyhow::Result<Machine> {
     let is_here = |machine: &&Machine| {
         machine
@@ -76,12 +76,12 @@ pub(super) async fn plan(machines: &Machines, name: &str, parent: &Path) -> anyh
     let directory = std::path::absolute(parent.join(name))?;
     let text = directory
         .to_str()
-        .with_context(|| format!("{} is no UTF-8", directory.display()))?
+        .with_context(|| format!("{} is not valid UTF-8", directory.display()))?
         .to_owned();
     let mut builder = fs::DirBuilder::new();
-    // Removing the machine deletes its folder, so that it takes none that is there.
+    // Fail if the directory exists, because removing the machine deletes it.
     let created = fs::create_dir_all(parent).and_then(|()| builder.mode(0o700).create(&directory));
-    created.with_context(|| format!("cannot make {text}"))?;
+    created.with_context(|| format!("cannot create {text}"))?;
     Ok(Machine {
         name: name.to_owned(),
         host: String::new(),
@@ -96,10 +96,10 @@ pub(super) async fn plan(machines: &Machines, name: &str, parent: &Path) -> anyh
     })
 }
 
-/// Settings that keep it apart from this host, with which it shares its files and its cgroups.
+/// Settings that avoid conflicts with this host, whose file system and cgroups the machine shares.
 pub(super) fn settings(machine: &Machine) -> [(&'static str, String); 2] {
     let directory = directory(machine);
-    // The folder tells machines of the same name apart that two clusters have on one host.
+    // The directory hash distinguishes same-named machines of two clusters on one host.
     let sum = directory
         .bytes()
         .fold(0_u32, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into()));
@@ -109,7 +109,7 @@ pub(super) fn settings(machine: &Machine) -> [(&'static str, String); 2] {
     ]
 }
 
-/// The number of its first process; none if it is stopped.
+/// PID of the machine's main process; `None` if it is stopped.
 pub(super) fn main_pid(machine: &Machine) -> Option<String> {
     script(machine, &["pid"]).ok()
 }
@@ -122,7 +122,7 @@ pub(super) fn power_off(machine: &Machine) -> anyhow::Result<()> {
     script(machine, &["down"]).map(drop)
 }
 
-/// Stops its containers, and then the machine.
+/// Stops the machine's containers, then the machine.
 pub(super) fn shut_down(machine: &Machine) -> anyhow::Result<()> {
     let [(_, data), (_, cgroup)] = settings(machine);
     let engine = format!("{data}/engine");
@@ -134,13 +134,13 @@ pub(super) fn shut_down(machine: &Machine) -> anyhow::Result<()> {
     power_off(machine)
 }
 
-/// Deletes it with all its data.
+/// Deletes the machine and all its data.
 pub(super) fn destroy(machine: &Machine) -> anyhow::Result<()> {
     let directory = directory(machine);
     if !Path::new(directory).exists() {
         return Ok(());
     }
-    // One that was killed has left cgroups, which only its engine knows.
+    // A killed machine leaves cgroups behind that only its engine can clean up, so boot it once more.
     let cleared = if matches!(machine.driver, MachineDriver::Local { .. }) {
         power_on(machine).and_then(|()| shut_down(machine))
     } else {

@@ -1,5 +1,5 @@
-//! The driver `qemu`: a virtual machine on this host, beside the local ones on their bridge. cloud-init gives it its name, its address
-//! and its keys; from then on it is a machine with ssh.
+//! The `qemu` driver: a VM on this host, on the same bridge as local machines. cloud-init sets its name,
+//! address and keys; after that it is managed over ssh.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -12,9 +12,9 @@ use super::{Machines, local};
 use crate::args::MachineCreateArgs;
 use crate::terminal::note;
 
-/// Longest wait for a machine to start or to shut down. An emulated one takes minutes.
+/// Timeout for VM boot or shutdown. An emulated VM takes minutes.
 const BOOT_OR_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(900);
-/// Pause between two looks at it.
+/// Poll interval during VM boot or shutdown.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 fn image(args: &MachineCreateArgs) -> anyhow::Result<String> {
@@ -27,7 +27,7 @@ fn image(args: &MachineCreateArgs) -> anyhow::Result<String> {
     Ok(canonical.to_string_lossy().into_owned())
 }
 
-/// The record of a new one, with an empty folder.
+/// Builds a new VM's record and creates its empty directory.
 pub(super) async fn plan(machines: &Machines, args: &MachineCreateArgs) -> anyhow::Result<Machine> {
     ensure!(
         cfg!(target_arch = "x86_64"),
@@ -54,13 +54,13 @@ pub(super) async fn plan(machines: &Machines, args: &MachineCreateArgs) -> anyho
     Ok(machine)
 }
 
-/// Makes its disk and its keys.
+/// Creates the VM's disk and SSH keys.
 pub(super) fn create(machine: &Machine, args: &MachineCreateArgs) -> anyhow::Result<()> {
     let size = args.qemu_disk_size.to_string();
     local::script(machine, &["make", &machine.name, &image(args)?, &size]).map(drop)
 }
 
-/// Starts it, and returns when it lets ssh in.
+/// Boots the VM and waits until it accepts ssh connections.
 pub(super) fn boot(machine: &Machine) -> anyhow::Result<()> {
     let MachineDriver::Qemu {
         memory,
@@ -70,7 +70,7 @@ pub(super) fn boot(machine: &Machine) -> anyhow::Result<()> {
         ..
     } = &machine.driver
     else {
-        bail!("{} is no virtual machine", machine.name);
+        bail!("{} is not a virtual machine", machine.name);
     };
     // QEMU takes the first accelerator that works.
     let kvm = if *is_emulated { "" } else { "-accel kvm" };
@@ -81,7 +81,7 @@ pub(super) fn boot(machine: &Machine) -> anyhow::Result<()> {
     loop {
         ensure!(
             local::main_pid(machine).is_some(),
-            "QEMU has ended: {}",
+            "QEMU exited: {}",
             last_lines(directory, "boot")
         );
         match Shell::for_machine(machine)?.service(&["booted"]) {
@@ -104,7 +104,7 @@ fn last_lines(directory: &str, log: &str) -> String {
     lines[lines.len().saturating_sub(5)..].join("\n")
 }
 
-/// Has its system shut down.
+/// Shuts down the guest OS gracefully.
 pub(super) fn shut_down(machine: &Machine) -> anyhow::Result<()> {
     if local::main_pid(machine).is_some() {
         Shell::for_machine(machine)?.run_power_action("poweroff")?;

@@ -1,4 +1,5 @@
-//! A shell on a machine: by the system's ssh, with its keys, its agent and its settings, or by the namespaces of a local machine.
+//! Shell access to a machine: through the system's ssh (with the user's keys, agent and config), or by
+//! entering a local machine's namespaces.
 
 use std::fs::File;
 use std::io::{Seek as _, Write as _};
@@ -15,21 +16,21 @@ use crate::args::MachineScpArgs;
 
 const SERVICE_SCRIPT: &str = include_str!("service.sh");
 
-/// A script's output follows this line; a login shell may print a greeting before it.
+/// Marks the start of a script's output; a login shell may print a banner before it.
 const OUTPUT_MARKER: &str = "berth-output\n";
 
-/// Runs a script as root, with sudo if need be, and asks nothing.
+/// Runs a script as root, using non-interactive sudo if needed.
 const AS_ROOT: &str =
     r#"echo berth-output; if [ "$(id -u)" = 0 ]; then exec sh -c "$@"; else exec sudo -n sh -c "$@"; fi"#;
 
-/// A machine that does not answer is given up after ten seconds, also in the middle of a command.
+/// Give up on an unresponsive machine after ten seconds, even in the middle of a command.
 const SSH_OPTIONS: [&str; 3] = [
     "ConnectTimeout=10",
     "ServerAliveInterval=5",
     "ServerAliveCountMax=2",
 ];
 
-/// ssh's exit code for a failure of its own.
+/// The exit code for an error in ssh itself.
 const SSH_FAILED: i32 = 255;
 
 #[derive(Debug)]
@@ -41,7 +42,7 @@ pub(super) struct Shell<'a> {
 #[derive(Debug)]
 enum ShellTransport<'a> {
     Ssh(&'a SshAccess),
-    /// The number of the machine's first process.
+    /// PID of the machine's init process.
     Namespaces(String),
 }
 
@@ -52,7 +53,7 @@ fn options(access: &SshAccess) -> Vec<String> {
         .flat_map(|option| ["-o", option])
         .map(str::to_owned)
         .collect();
-    // The record is the cluster's, and the files are those of whoever made it: elsewhere ssh takes its usual ones.
+    // The machine record is cluster-wide, but these files are local to its creator; elsewhere ssh uses its defaults.
     for (flag, file) in [("-F", &access.config), ("-i", &access.key)] {
         if std::path::Path::new(file).exists() {
             argv.extend([flag.to_owned(), file.clone()]);
@@ -64,7 +65,7 @@ fn options(access: &SshAccess) -> Vec<String> {
     argv
 }
 
-/// Whether the user's settings leave ssh at its default, which would ask a question. Any other choice of theirs stands.
+/// Whether `StrictHostKeyChecking` is at its default, `ask`. Any other setting by the user is respected.
 fn prompts_for_unknown_host_keys(access: &SshAccess, options: &[String]) -> bool {
     let settings = ssh_with(access, options, &["-G"]).stdin(Stdio::null()).output();
     settings.is_ok_and(|settings| {
@@ -74,7 +75,7 @@ fn prompts_for_unknown_host_keys(access: &SshAccess, options: &[String]) -> bool
     })
 }
 
-/// ssh up to the name of the machine.
+/// An ssh command with options and destination, but no remote command.
 pub(super) fn ssh(access: &SshAccess, flags: &[&str]) -> Command {
     ssh_with(access, &options(access), flags)
 }
@@ -111,7 +112,7 @@ impl<'a> Shell<'a> {
         command.args([
             "--target", pid, "--net", "--uts", "--ipc", "--mount", "--pid", "--",
         ]);
-        // The variables of whoever asks are not meant for the machine.
+        // Do not leak the caller's environment into the machine.
         let kept = ["PATH", "HOME", "TERM", "LANG"]
             .into_iter()
             .filter_map(|name| Some((name, std::env::var_os(name)?)));
@@ -119,7 +120,7 @@ impl<'a> Shell<'a> {
         command
     }
 
-    /// A shell for a person, or a command line for it.
+    /// An interactive shell on the machine, or a command run in that shell.
     pub(super) fn login(&self, argv: &[String]) -> Command {
         let mut command = match &self.transport {
             ShellTransport::Ssh(access) => ssh(access, &[]),
@@ -167,12 +168,13 @@ impl<'a> Shell<'a> {
             .with_context(|| format!("cannot run {program}: is it installed?"))
     }
 
-    /// Does one action of `service.sh`; returns what it prints.
+    /// Runs one action of `service.sh` and returns its output.
     pub(super) fn service(&self, argv: &[&str]) -> anyhow::Result<String> {
         self.checked_stdout(&self.script(argv, Stdio::null())?)
     }
 
-    /// The same with a secret on standard input. Every user of either machine can read arguments.
+    /// Runs an action of `service.sh` with a secret on stdin, since arguments are visible to all users of
+    /// both machines.
     pub(super) fn service_with_secret(&self, arguments: &[&str], secret: &str) -> anyhow::Result<String> {
         let mut input = File::from(memfd_create("berth-input", MemfdFlags::CLOEXEC)?);
         input.write_all(secret.as_bytes())?;
@@ -193,9 +195,9 @@ impl<'a> Shell<'a> {
         })
     }
 
-    /// Does an action that may end the connection: `reboot` or `poweroff`.
+    /// Runs an action that may drop the connection: `reboot` or `poweroff`.
     pub(super) fn run_power_action(&self, action: &str) -> anyhow::Result<()> {
-        // Else a machine that cannot be reached would pass for one that has gone down before it could answer.
+        // Check reachability first, or an unreachable machine would look like one that shut down before responding.
         self.service(&["describe"])?;
         let output = self.script(&[action], Stdio::null())?;
         if output.status.code() == Some(SSH_FAILED) {
@@ -229,7 +231,7 @@ impl<'a> Shell<'a> {
     }
 }
 
-/// A POSIX command line as one that fish and csh read in the same way: it has no line break and no quote within quotes.
+/// Wraps a POSIX command line so that fish and csh parse it the same way: base64 avoids newlines and nested quotes.
 fn for_any_shell(line: &str) -> String {
     format!(r#"sh -c 'eval "$(echo {} | base64 -d)"'"#, STANDARD.encode(line))
 }
@@ -240,7 +242,7 @@ fn strip_banner(output: &str) -> &str {
         .map_or(output, |(_, output)| output)
 }
 
-/// What helps against a failure that ssh or sudo has told of.
+/// A troubleshooting hint for an ssh or sudo error.
 fn troubleshooting_hint(stderr: &str, is_ssh_error: bool) -> Option<&'static str> {
     if !is_ssh_error {
         return stderr.contains("sudo:").then_some(
@@ -252,13 +254,13 @@ fn troubleshooting_hint(stderr: &str, is_ssh_error: bool) -> Option<&'static str
     } else if stderr.contains("host key is known") {
         "Your settings of ssh accept no unknown host key: check the machine's, and add it to known_hosts"
     } else if stderr.contains("Host key verification failed") {
-        "If the machine was installed anew, remove its old key with ssh-keygen -R"
+        "If the machine was reinstalled, remove its old key with ssh-keygen -R"
     } else {
         "Check the address and --generic-ssh-port, that sshd runs there, and that no firewall closes its port"
     })
 }
 
-/// scp between this host and machines, whose files are `NAME:PATH`.
+/// Builds an scp command between this host and machines; remote paths are `NAME:PATH`.
 pub(super) fn scp(machines: &Machines, args: &MachineScpArgs) -> anyhow::Result<Command> {
     let mut command = Command::new("scp");
     command
@@ -284,7 +286,7 @@ pub(super) fn scp(machines: &Machines, args: &MachineScpArgs) -> anyhow::Result<
     Ok(command)
 }
 
-/// The one form in which each of two machines can have its own port.
+/// Builds an `scp://` URI, the only syntax that allows a different port for each machine.
 fn scp_uri(access: &SshAccess, user: &str, path: &str) -> String {
     let user = if user.is_empty() { &access.user } else { user };
     let user = if user.is_empty() {

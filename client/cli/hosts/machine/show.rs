@@ -1,4 +1,4 @@
-//! Machines in docker-machine's tables and documents.
+//! Formats machines like docker-machine's `ls` and `inspect`.
 
 use anyhow::{anyhow, bail};
 use berth_wire::cluster::{HostRow, Machine, MachineDriver};
@@ -33,11 +33,11 @@ pub(super) fn url(machine: &Machine) -> String {
 }
 
 fn into_error(failure: Failure) -> anyhow::Error {
-    failure.error.unwrap_or_else(|| anyhow!("the reader has gone"))
+    failure.error.unwrap_or_else(|| anyhow!("broken pipe"))
 }
 
 impl Machines {
-    /// The machine that docker's client would speak to.
+    /// The machine that `DOCKER_HOST` points to.
     pub(super) fn active(&self) -> Option<&Machine> {
         let host = std::env::var("DOCKER_HOST").ok()?;
         self.all.iter().find(|machine| url(machine) == host)
@@ -109,7 +109,7 @@ impl Machines {
     }
 }
 
-/// Of the filters of one kind any may fit, and each kind has to.
+/// Filters of the same kind are ORed; different kinds are ANDed.
 fn matches_filters(
     machine: &Machine,
     state: &str,

@@ -1,4 +1,4 @@
-//! An election on a store without the leader module: whoever makes the key leads.
+//! Election on a store without the leader module: the candidate that creates the key is the leader.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,16 +15,16 @@ use crate::terminal::report;
 use berth_discovery::error_codes::{COMPARE_FAILED, KEY_EXISTS, KEY_NOT_FOUND};
 use berth_discovery::follow::{EventOrGap, ResumableWatch, StoreBackoff, code};
 
-/// One who stands. The key has its name while it leads.
+/// A candidate whose name is stored in the election key while it leads.
 pub(super) struct KeyCandidate<'a> {
     client: &'a EtcdClient,
     key: &'a str,
     name: &'a str,
-    /// Seconds.
+    /// TTL in seconds.
     ttl: u64,
-    /// It has made the key, which may still be there.
+    /// This candidate created the election key, which may still exist.
     has_led: Arc<AtomicBool>,
-    /// Locked while a request is on its way that may make this one the leader.
+    /// Held while a request to create the election key is in flight.
     create_lock: Arc<Mutex<()>>,
 }
 
@@ -40,7 +40,8 @@ impl<'a> KeyCandidate<'a> {
         }
     }
 
-    /// Makes the key. That goes on when nobody waits for it any more, so that its outcome is known before the key is removed.
+    /// Creates the election key. The request continues if the caller is cancelled, so that its outcome is
+    /// known before the key is deleted.
     async fn create_key(&self) -> Result<KeyAnswer, Failures> {
         let call = KeysCall::put(self.key).query("prevExist", false);
         let call = call.form("value", self.name).form("ttl", self.ttl);
@@ -57,9 +58,9 @@ impl<'a> KeyCandidate<'a> {
             .unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
     }
 
-    /// Tries to lead; none when another one does.
+    /// Tries to become the leader; `None` if another candidate leads.
     async fn try_once(&self) -> Result<Option<Lease>, Failures> {
-        // The time of the last term may not be over yet.
+        // The key from this candidate's previous term may not have expired yet.
         if self.has_led.load(Ordering::Relaxed) {
             let sent = BootTime::now();
             if let Renewal::Done = self.renew(self.client).await {
@@ -74,7 +75,7 @@ impl<'a> KeyCandidate<'a> {
         }
     }
 
-    /// Returns when the key may have gone.
+    /// Waits until the election key may have been deleted or expired.
     async fn wait_for_vacancy(&self) -> Result<(), Failures> {
         let leader = self
             .client

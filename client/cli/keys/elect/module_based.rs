@@ -1,4 +1,4 @@
-//! An election in the leader module of a store: the server keeps the queue of those who stand, and the first of them leads.
+//! Election through the store's leader module: the server queues the candidates, and the first one leads.
 
 use berth_sdk::{EtcdClient, Method, query_of};
 
@@ -7,7 +7,7 @@ use crate::exit::Failure;
 use crate::keys::store_module::{acquire, call_module};
 use crate::lease::{Lease, Renewal};
 
-/// Where the module keeps the queues, as keys.
+/// Key prefix of the leader module's queues.
 const QUEUE_PREFIX: &str = "/_etcd/mod/lock/";
 
 /// The directory of an election's queue.
@@ -15,18 +15,18 @@ pub(super) fn queue_directory(key: &str) -> String {
     format!("{QUEUE_PREFIX}{}", key.trim_matches('/'))
 }
 
-/// One who stands. The name stands for the place.
+/// A candidate, identified in the queue by its name.
 pub(super) struct ModuleCandidate<'a> {
     pub(super) client: &'a EtcdClient,
-    /// The path of the election in the module.
+    /// URL path of the election in the leader module.
     pub(super) path: String,
     pub(super) name: &'a str,
-    /// Seconds.
+    /// TTL in seconds.
     pub(super) ttl: u64,
 }
 
 impl ModuleCandidate<'_> {
-    /// To lead, or to go on leading.
+    /// Path and query of the request that acquires or renews leadership.
     fn campaign_path(&self) -> String {
         let ttl = self.ttl.to_string();
         format!(
@@ -44,7 +44,7 @@ impl Candidate for ModuleCandidate<'_> {
     }
 
     async fn renew(&self, client: &EtcdClient) -> Renewal {
-        // A place that has gone is not to be taken again from the end of the queue: then another one leads.
+        // `timeout=0`: if the queue entry has expired, another candidate leads, so fail instead of queueing again.
         let renewal = format!("{}&timeout=0", self.campaign_path());
         call_module(client, Method::PUT, &renewal).await.into()
     }

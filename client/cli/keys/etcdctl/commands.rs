@@ -1,8 +1,8 @@
-//! The commands of etcdctl that berth answers to, their flags and their help.
+//! The supported etcdctl commands, with their flags and help text.
 
 use super::flags::{Flag, FlagKind};
 
-/// A command.
+/// Definition of an etcdctl command.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct CommandSpec {
     pub(super) name: &'static str,
@@ -16,23 +16,19 @@ const fn flag(names: &'static [&'static str], kind: FlagKind, help: &'static str
 }
 
 const HELP: Flag = flag(&["help", "h"], FlagKind::Bool, "show help");
-const QUORUM: Flag = flag(&["quorum", "q"], FlagKind::Bool, "ask a majority of the members");
+const QUORUM: Flag = flag(&["quorum", "q"], FlagKind::Bool, "use a quorum read");
 const SORT: Flag = flag(&["sort"], FlagKind::Bool, "sort the listing");
-const TTL: Flag = flag(&["ttl"], FlagKind::Number, "seconds until it goes by itself");
-const AFTER_INDEX: Flag = flag(&["after-index"], FlagKind::Number, "begin after this index");
+const TTL: Flag = flag(&["ttl"], FlagKind::Number, "time to live in seconds");
+const AFTER_INDEX: Flag = flag(&["after-index"], FlagKind::Number, "start after this index");
 
-/// What stands in front of a command.
+/// Global flags, which precede the command.
 pub(super) const GLOBAL_FLAGS: &[Flag] = &[
     flag(
         &["debug"],
         FlagKind::Bool,
         "print every request as a curl command line",
     ),
-    flag(
-        &["no-sync"],
-        FlagKind::Bool,
-        "ask only the members that are given",
-    ),
+    flag(&["no-sync"], FlagKind::Bool, "use only the given endpoints"),
     flag(&["output", "o"], FlagKind::Text, "simple, extended or json"),
     flag(
         &["discovery-srv", "D"],
@@ -42,10 +38,10 @@ pub(super) const GLOBAL_FLAGS: &[Flag] = &[
     flag(
         &["insecure-discovery"],
         FlagKind::Bool,
-        "members without TLS count too, where records name them",
+        "accept SRV records for endpoints without TLS",
     ),
-    flag(&["peers", "C"], FlagKind::Text, "as --endpoints"),
-    flag(&["endpoint"], FlagKind::Text, "as --endpoints"),
+    flag(&["peers", "C"], FlagKind::Text, "same as --endpoints"),
+    flag(&["endpoint"], FlagKind::Text, "same as --endpoints"),
     flag(
         &["endpoints"],
         FlagKind::Text,
@@ -54,57 +50,53 @@ pub(super) const GLOBAL_FLAGS: &[Flag] = &[
     flag(
         &["cert-file"],
         FlagKind::Text,
-        "certificate that is shown to https members, PEM",
+        "client certificate for https members, PEM",
     ),
     flag(&["key-file"], FlagKind::Text, "private key of --cert-file, PEM"),
     flag(
         &["ca-file"],
         FlagKind::Text,
-        "authorities of the members' certificates, PEM",
+        "CA bundle to verify the members' certificates, PEM",
     ),
     flag(
         &["username", "u"],
         FlagKind::Text,
         "user and password, with a colon between them",
     ),
-    flag(
-        &["timeout"],
-        FlagKind::Time,
-        "longest wait for one member (default: 2s)",
-    ),
+    flag(&["timeout"], FlagKind::Time, "timeout per member (default: 2s)"),
     flag(
         &["total-timeout"],
         FlagKind::Time,
-        "longest wait for a command other than a watch (default: 5s)",
+        "timeout for a command other than a watch (default: 5s)",
     ),
     HELP,
     flag(&["version", "v"], FlagKind::Bool, "print the version"),
 ];
 
-/// The commands in the order of the help.
+/// All commands, in help order.
 pub(super) const COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "cluster-health",
-        help: "ask every member for its health",
+        help: "check the health of every member",
         usage: "[command options]",
         flags: &[
             flag(
                 &["forever", "f"],
                 FlagKind::Bool,
-                "again every 10 seconds until Ctrl-C",
+                "repeat every 10 seconds until Ctrl-C",
             ),
             HELP,
         ],
     },
     CommandSpec {
         name: "mk",
-        help: "make a key that is not there",
+        help: "create a key, failing if it exists",
         usage: "[command options] <key> <value>",
         flags: &[
             flag(
                 &["in-order"],
                 FlagKind::Bool,
-                "let the store choose a name in order",
+                "create an in-order key under the directory",
             ),
             TTL,
             HELP,
@@ -112,7 +104,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
     },
     CommandSpec {
         name: "mkdir",
-        help: "make a directory",
+        help: "create a directory",
         usage: "[command options] <key>",
         flags: &[TTL, HELP],
     },
@@ -121,11 +113,11 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         help: "remove a key or a directory",
         usage: "[command options] <key>",
         flags: &[
-            flag(&["dir"], FlagKind::Bool, "an empty directory too"),
+            flag(&["dir"], FlagKind::Bool, "also remove an empty directory"),
             flag(
                 &["recursive", "r"],
                 FlagKind::Bool,
-                "a directory with everything in it",
+                "remove a directory and its contents",
             ),
             flag(&["with-value"], FlagKind::Text, "only if it has this value"),
             flag(
@@ -154,8 +146,12 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         usage: "[command options] [key]",
         flags: &[
             SORT,
-            flag(&["recursive", "r"], FlagKind::Bool, "all levels"),
-            flag(&["p"], FlagKind::Bool, "a slash after each directory"),
+            flag(
+                &["recursive", "r"],
+                FlagKind::Bool,
+                "list subdirectories recursively",
+            ),
+            flag(&["p"], FlagKind::Bool, "append a slash to directories"),
             QUORUM,
             HELP,
         ],
@@ -177,13 +173,13 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
     },
     CommandSpec {
         name: "setdir",
-        help: "make a directory, or give the key a new time to live",
+        help: "create a directory, or give the key a new time to live",
         usage: "[command options] <key>",
         flags: &[TTL, HELP],
     },
     CommandSpec {
         name: "update",
-        help: "change a key that is there",
+        help: "update an existing key",
         usage: "[command options] <key> <value>",
         flags: &[TTL, HELP],
     },
@@ -198,13 +194,9 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         help: "wait for a change of a key",
         usage: "[command options] <key>",
         flags: &[
-            flag(&["forever", "f"], FlagKind::Bool, "every change until Ctrl-C"),
+            flag(&["forever", "f"], FlagKind::Bool, "keep watching until Ctrl-C"),
             AFTER_INDEX,
-            flag(
-                &["recursive", "r"],
-                FlagKind::Bool,
-                "everything below the key too",
-            ),
+            flag(&["recursive", "r"], FlagKind::Bool, "also watch child keys"),
             HELP,
         ],
     },
@@ -214,11 +206,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         usage: "[command options] <key> <command> [args...]",
         flags: &[
             AFTER_INDEX,
-            flag(
-                &["recursive", "r"],
-                FlagKind::Bool,
-                "everything below the key too",
-            ),
+            flag(&["recursive", "r"], FlagKind::Bool, "also watch child keys"),
             HELP,
         ],
     },
@@ -244,20 +232,20 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
     },
     CommandSpec {
         name: "auth",
-        help: "let users and roles count, or not",
+        help: "enable or disable authentication",
         usage: "enable | disable",
         flags: &[HELP],
     },
 ];
 
-/// Commands of etcdctl that are not here, so that they can be refused by name.
+/// Unsupported etcdctl commands, which get a specific error message.
 pub(super) const UNSUPPORTED_COMMANDS: [&str; 1] = ["backup"];
 
 pub(super) fn command_spec(name: &str) -> Option<&'static CommandSpec> {
     COMMANDS.iter().find(|word| word.name == name)
 }
 
-/// The help of the program.
+/// The top-level help text.
 pub(super) fn help() -> String {
     let mut text = String::from(
         "NAME:\n   etcdctl - the keys of an etcd v2 or Berth store (this is berth)\n\n\
@@ -272,7 +260,7 @@ pub(super) fn help() -> String {
     text
 }
 
-/// The help of a command.
+/// The help text of one command.
 pub(super) fn command_help(spec: &CommandSpec) -> String {
     let CommandSpec {
         name,

@@ -1,25 +1,25 @@
-//! Command-line flags by the rules of etcdctl: Go's flags, moved in front of the other words of a command. Pure.
+//! etcdctl's flag parsing: Go's `flag` syntax, after moving flags ahead of positional arguments. No I/O.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::args::parse_duration;
 
-/// What a flag holds.
+/// The type of a flag's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum FlagKind {
     Bool,
     Text,
     Number,
     Time,
-    /// A text, any number of times.
+    /// A repeatable string flag.
     List,
 }
 
-/// What is between the texts of a list: no word has it.
+/// Separates the values of a list flag. No argument can contain NUL.
 const LIST_SEPARATOR: char = '\0';
 
-/// A flag of a command: its names, long one first, and what the help says.
+/// A flag definition: its names (long name first) and help text.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Flag {
     pub(super) names: &'static [&'static str],
@@ -27,7 +27,7 @@ pub(super) struct Flag {
     pub(super) help: &'static str,
 }
 
-/// The flags that were given, under their long names.
+/// Parsed flag values, keyed by long name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct FlagValues(BTreeMap<&'static str, String>);
 
@@ -36,12 +36,12 @@ impl FlagValues {
         self.0.get(name).is_some_and(|value| value == "true")
     }
 
-    /// A text that is not empty.
+    /// The flag's value, unless empty.
     pub(super) fn text(&self, name: &str) -> Option<String> {
         self.0.get(name).filter(|value| !value.is_empty()).cloned()
     }
 
-    /// All texts of a list, empty ones too.
+    /// All values of a list flag, including empty ones.
     pub(super) fn list(&self, name: &str) -> Vec<String> {
         let texts = self.0.get(name).map(|texts| texts.split(LIST_SEPARATOR));
         texts.into_iter().flatten().map(str::to_owned).collect()
@@ -54,7 +54,7 @@ impl FlagValues {
             .unwrap_or(0)
     }
 
-    /// A number above zero.
+    /// The flag's value, if it is a positive integer.
     pub(super) fn positive_number(&self, name: &str) -> Option<u64> {
         u64::try_from(self.number(name)).ok().filter(|count| *count > 0)
     }
@@ -64,10 +64,10 @@ impl FlagValues {
     }
 }
 
-/// Moves the flags of a command, with their values, in front of its other words. What follows `--` stays.
+/// Moves flags and their values ahead of positional arguments. Arguments after `--` keep their order.
 pub(super) fn reorder(flags: &[Flag], args: &[String]) -> Vec<String> {
     let (mut front, mut rest) = (Vec::new(), Vec::new());
-    // Whether a flag was seen that could not be told from one that takes a value.
+    // True after a flag without `=`, which may take the next argument as its value.
     let mut value_next = false;
     for (at, arg) in args.iter().enumerate() {
         let known = is_flag(flags, arg);
@@ -99,7 +99,7 @@ fn find<'a>(flags: &'a [Flag], name: &str) -> Option<&'a Flag> {
     flags.iter().find(|flag| flag.names.contains(&name))
 }
 
-/// Reads flags up to the first word that is none; returns them and the other words.
+/// Parses flags up to the first positional argument. Returns the flags and the remaining arguments.
 pub(super) fn parse(flags: &[Flag], args: &[String]) -> Result<(FlagValues, Vec<String>), String> {
     let mut values = FlagValues::default();
     let mut at = 0;
@@ -163,7 +163,7 @@ fn validate_value(kind: FlagKind, name: &str, value: &str) -> Result<String, Str
     }
 }
 
-/// A whole number as Go reads it: decimal, or with 0x, 0o, 0b or a leading 0.
+/// Parses an integer as Go does: decimal, or with a 0x, 0o, 0b or 0 prefix.
 fn parse_go_int(text: &str) -> Result<i64, &'static str> {
     const PARSE_ERROR: &str = "parse error";
     let (negative, digits) = match text.strip_prefix(['-', '+']) {
@@ -230,7 +230,7 @@ mod tests {
         for (line, expected) in [
             ("/a 2 --ttl 100", "--ttl 100 /a 2"),
             ("/a --ttl=100 2", "--ttl=100 /a 2"),
-            // What follows a switch is taken for its value: the words change places, as they do in etcdctl.
+            // As in etcdctl, the argument after a boolean flag is moved as if it were the flag's value.
             ("--in-order /q 2 --ttl 40", "--in-order /q --ttl 40 2"),
             ("--with -x /a 3", "--with -x /a 3"),
             ("/a -x", "/a -x"),

@@ -1,4 +1,4 @@
-//! The commands of etcdctl on users and roles: which words there are, and the complaints about them.
+//! Argument parsing and usage errors for etcdctl's `user`, `role` and `auth` commands.
 
 use super::commands::command_help;
 use super::flags::{Flag, FlagKind, FlagValues, parse, reorder};
@@ -15,24 +15,20 @@ const fn flag(names: &'static [&'static str], kind: FlagKind, help: &'static str
 const USER_GRANT_FLAGS: &[Flag] = &[flag(&["roles"], FlagKind::List, "a role")];
 
 const ROLE_GRANT_FLAGS: &[Flag] = &[
-    flag(
-        &["path"],
-        FlagKind::Text,
-        "a key, or a beginning of keys with a star",
-    ),
+    flag(&["path"], FlagKind::Text, "a key, or a key prefix followed by *"),
     flag(&["read"], FlagKind::Bool, "read and watch"),
     flag(&["write"], FlagKind::Bool, "write and remove"),
     flag(&["readwrite", "rw"], FlagKind::Bool, "both"),
 ];
 
-/// What a command line asks for.
+/// A parsed `user`, `role` or `auth` command.
 enum ParsedCommand {
     User(UserCommand),
     Role(RoleCommand),
     Auth(AuthCommand),
 }
 
-/// Carries out `user`, `role` or `auth`.
+/// Runs `user`, `role` or `auth`.
 pub(super) async fn execute(invocation: Invocation, mut session: Session, sync: bool) -> Outcome {
     let Some((name, rest)) = invocation.args.split_first() else {
         print(&command_help(invocation.spec))?;
@@ -61,7 +57,7 @@ pub(super) async fn execute(invocation: Invocation, mut session: Session, sync: 
     if sync {
         session.sync().await?;
     }
-    // Its client says so, and so does each of its APIs for these.
+    // etcdctl prints the endpoints twice here: once for its client and once for its auth API.
     session.log_endpoints();
     session.log_endpoints();
     match parsed_command {
@@ -126,7 +122,7 @@ fn role(name: &str, values: &FlagValues, args: &[String]) -> Result<RoleCommand,
     })
 }
 
-/// The complaints come in etcdctl's order.
+/// Validates in the same order as etcdctl, so that the same error is reported.
 fn parse_role_change(
     values: &FlagValues,
     role: impl FnOnce() -> Result<String, Failure>,

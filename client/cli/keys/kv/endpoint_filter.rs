@@ -1,25 +1,26 @@
-//! Which places of a service are meant: those of instances with a tag, and none that leads to somebody else from here.
+//! Filters a service's endpoints by instance tag, and drops addresses that would reach a different container
+//! from this host.
 
 use berth_sdk::{EtcdClient, GetOptions, SdkError};
 use berth_wire::etcd::Node;
 
 use berth_discovery::endpoints::{EndpointOwners, INSTANCES_DIR, Instance, ServiceEndpoint};
 
-/// What is looked for.
+/// Criteria for selecting a service's endpoints.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct EndpointFilter<'a> {
     pub(super) store: &'a EtcdClient,
-    /// The directory of all services.
+    /// The key prefix of all service registrations.
     pub(super) directory: &'a str,
     pub(super) service: &'a str,
     pub(super) tag: Option<&'a str>,
 }
 
 impl EndpointFilter<'_> {
-    /// Says of each place whether it is meant. The store is asked for documents only where it takes them.
+    /// Returns whether each endpoint matches. Reads instance documents from the store only when needed.
     pub(super) async fn matches(&self, mut endpoints: Vec<ServiceEndpoint>) -> Result<Vec<bool>, SdkError> {
         let mut instances = Vec::new();
-        // Under the own name of a container stand only its keys: its document is somewhere among all.
+        // A lookup by container name finds only endpoint keys, so fall back to the instance documents of all services.
         let own = format!("{}/{INSTANCES_DIR}/{}", self.directory, self.service);
         for documents in [own, format!("{}/{INSTANCES_DIR}", self.directory)] {
             if !self.needs_instance_documents(&endpoints, &instances) {
@@ -48,7 +49,7 @@ impl EndpointFilter<'_> {
     }
 }
 
-/// The documents at and below a key.
+/// Reads the instance documents at and below a key.
 async fn read_instances(store: &EtcdClient, key: &str) -> Result<Vec<Instance>, SdkError> {
     fn collect(node: &Node, documents: &mut Vec<Instance>) {
         documents.extend(node.value.as_deref().map(Instance::new));
@@ -61,7 +62,7 @@ async fn read_instances(store: &EtcdClient, key: &str) -> Result<Vec<Instance>, 
     let mut documents = Vec::new();
     match store.get(key, options).await {
         Ok(response) => collect(&response.event.node, &mut documents),
-        // There are none, or none for this user.
+        // The key does not exist, or this user may not read it.
         Err(error) if error.is_store_refusal() => {}
         Err(error) => return Err(error),
     }

@@ -1,4 +1,4 @@
-//! `berth exec-watch`: a command for each change of a key, or for each new list of the places of a service.
+//! `berth exec-watch`: runs a command whenever a key or a service's endpoint list changes.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use berth_discovery::announce::{key_segment_error, services_directory};
 use berth_discovery::endpoints::{EndpointOwners, services};
 use berth_discovery::follow::{Debounce, Follower, KeyValueMap};
 
-/// An instance that takes the place of another one is two changes.
+/// Debounce, because replacing an instance produces two changes.
 const DEBOUNCE: Debounce = Debounce {
     quiet: Duration::from_millis(50),
     max_delay: Duration::from_secs(1),
@@ -30,7 +30,8 @@ pub(crate) async fn run(session: &Session, args: ExecWatchArgs) -> Outcome {
     exec_watch(session, changes, &args.command).await
 }
 
-/// Runs the command with each list that is another one than before. While it runs the lists go on, and it gets the last one then.
+/// Runs the command whenever the address list changes. Changes during a run are coalesced into one more run
+/// with the latest list.
 async fn watch_service(session: &Session, service: &str, args: ExecWatchArgs) -> Outcome {
     if let Some(reason) = key_segment_error(service) {
         return Err(Failure::usage(format!(
@@ -67,8 +68,8 @@ async fn watch_service(session: &Session, service: &str, args: ExecWatchArgs) ->
                 let received = received?;
                 if let Some(running) = running {
                     running.forward_signal(received);
-                    // The next watch may begin at once, and its command is not to run beside this one. Whoever asks a second time
-                    // does not want to wait.
+                    // Wait for the command, so that it cannot overlap with that of a restarted `exec-watch`.
+                    // A second signal skips the wait.
                     tokio::select! {
                         ended = running.exited() => drop(ended),
                         _ = signals.next() => {}
@@ -80,7 +81,7 @@ async fn watch_service(session: &Session, service: &str, args: ExecWatchArgs) ->
     }
 }
 
-/// Returns when the command has ended, whatever came of it. One that cannot be run is a failure.
+/// Waits for the command to exit, ignoring its status. Fails if it cannot be executed.
 async fn wait_for_exit(running: Option<&Child>) -> Result<(), Failure> {
     match running {
         Some(running) => running.exited().await.map(drop),
@@ -88,12 +89,12 @@ async fn wait_for_exit(running: Option<&Child>) -> Result<(), Failure> {
     }
 }
 
-/// Each address once, with spaces between them.
+/// The service's addresses, deduplicated and space-separated.
 async fn addresses(filter: EndpointFilter<'_>, files: &KeyValueMap, port: Option<&PortFilter>) -> String {
     let files = files.iter().map(|(key, value)| (key.as_str(), value.as_str()));
     let mut services = services(filter.directory, files, &EndpointOwners::default());
     let endpoints = services.remove(filter.service).unwrap_or_default();
-    // A store that is away just now tells nothing more, and the places stay as they are.
+    // If the store is unreachable, keep the endpoints unfiltered.
     let matches = filter.matches(endpoints.clone()).await;
     let matches = matches.unwrap_or_else(|_| vec![true; endpoints.len()]);
     let mut addresses: Vec<&str> = Vec::new();

@@ -1,4 +1,4 @@
-//! Failures in the words of etcdctl and of Go's network library, which scripts look for.
+//! Error messages that match etcdctl's and Go's `net` package, because scripts parse them.
 
 use berth_sdk::{Endpoint, Failures, SdkError, TlsProblem};
 
@@ -9,7 +9,7 @@ pub(super) fn error(code: u8, text: &str) -> Failure {
     Failure::new(code, anyhow::Error::msg(format!("Error:  {text}")))
 }
 
-/// The failure of a request. One that etcd's client sends only once is reported without the round of members.
+/// Formats a failed request. Requests that etcd's client does not retry are reported without the per-member error list.
 pub(super) fn failure(code: u8, failures: &Failures, once: bool) -> Failure {
     let errors = failures.errors();
     if let Some(store_error) = failures.refusal() {
@@ -21,13 +21,13 @@ pub(super) fn failure(code: u8, failures: &Failures, once: bool) -> Failure {
     }
 }
 
-/// Whether not even a connection was made.
+/// Whether every attempt failed to connect.
 pub(super) fn never_connected(failures: &Failures) -> bool {
     let connects = |error: &SdkError| matches!(error, SdkError::Connect { .. });
     failures.errors().iter().all(connects)
 }
 
-/// The round of members in one text, which ends with a newline.
+/// The "cluster is unavailable" message with each member's error. Ends with a newline.
 pub(super) fn unavailable(errors: &[SdkError]) -> String {
     let mut message = String::from("client: etcd cluster is unavailable or misconfigured");
     for (at, error) in errors.iter().enumerate() {
@@ -43,7 +43,7 @@ fn detail(errors: &[SdkError]) -> String {
         .collect()
 }
 
-/// One error in Go's words.
+/// Formats an error as etcd's Go client would.
 pub(super) fn go_error_message(error: &SdkError) -> String {
     match error {
         SdkError::Connect { endpoint, source } => dial_error_message(endpoint, source),
@@ -67,7 +67,7 @@ pub(super) fn go_error_message(error: &SdkError) -> String {
     }
 }
 
-/// A failure of TLS; none for those that Go has no usual words for.
+/// Go's message for a TLS error; `None` if it has no standard one.
 fn tls_error_message(problem: &TlsProblem) -> Option<String> {
     let message = match problem {
         TlsProblem::UnknownAuthority => "x509: certificate signed by unknown authority",
@@ -86,7 +86,7 @@ fn tls_error_message(problem: &TlsProblem) -> Option<String> {
     Some(message.to_owned())
 }
 
-/// A connection that was not made.
+/// Go's message for a failed connection attempt.
 fn dial_error_message(endpoint: &Endpoint, source: &std::io::Error) -> String {
     let address = match endpoint {
         Endpoint::Tcp { host, port, .. } => format!("tcp {host}:{port}"),

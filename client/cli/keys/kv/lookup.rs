@@ -1,4 +1,4 @@
-//! `lookup`: where a service answers, from the keys that engines keep below `PREFIX/NAME`.
+//! `berth lookup`: prints a service's addresses, from the keys that engines register under `PREFIX/NAME`.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -18,25 +18,25 @@ use berth_discovery::endpoints;
 use berth_discovery::error_codes::KEY_NOT_FOUND;
 use berth_discovery::follow::{Debounce, Follower, StoreBackoff};
 
-/// Each list is printed as it was.
+/// Print every version of the list, without debouncing.
 const NO_DEBOUNCE: Debounce = Debounce {
     quiet: Duration::ZERO,
     max_delay: Duration::ZERO,
 };
 
-/// One port of a running container. Those that have the service's key come before those beside them.
+/// One port of a running container. Primary keys sort before keys with a container ID suffix.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 struct LookupEndpoint {
     /// The port inside the container.
     port: u16,
     protocol: String,
-    /// The short id, which only keys beside that of the service have.
+    /// The short container ID from the key's suffix; `None` for the primary key.
     container: Option<String>,
     /// `ip:port`
     address: String,
 }
 
-/// What is looked for, and how it is shown.
+/// A service lookup and its output format.
 struct LookupQuery<'a> {
     session: &'a Session,
     directory: String,
@@ -93,7 +93,7 @@ pub(crate) async fn lookup(session: &Session, args: LookupArgs) -> Outcome {
 }
 
 impl LookupQuery<'_> {
-    /// Where the service answers now.
+    /// Fetches the service's current endpoints.
     async fn fetch_endpoints(&self) -> Result<Vec<LookupEndpoint>, Failure> {
         let call = KeysCall::get(&self.directory, false, true, false);
         let nodes = match self.session.send(&call).await {
@@ -107,7 +107,7 @@ impl LookupQuery<'_> {
         Ok(self.endpoints(values))
     }
 
-    /// The places that fit among keys and their values.
+    /// Parses key-value pairs into endpoints, keeping those that match the requested port.
     fn endpoints<'k>(&self, keys: impl Iterator<Item = (&'k String, &'k String)>) -> Vec<LookupEndpoint> {
         let fits = |endpoint: &LookupEndpoint| {
             let port = self.port.as_ref();
@@ -122,7 +122,7 @@ impl LookupQuery<'_> {
         endpoints
     }
 
-    /// Those that are meant.
+    /// Keeps the endpoints that pass the tag and reachability filter.
     async fn apply_filter(&self, endpoints: Vec<LookupEndpoint>) -> Result<Vec<LookupEndpoint>, SdkError> {
         let candidates = endpoints.iter().map(|endpoint| endpoints::ServiceEndpoint {
             port: endpoint.port,
@@ -138,7 +138,7 @@ impl LookupQuery<'_> {
             .collect())
     }
 
-    /// Prints the list whenever it has changed, each with an empty line behind it, until that fails.
+    /// Prints the endpoint list and a blank line on every change, until an error occurs.
     async fn follow(&self) -> Result<Infallible, Failure> {
         let directories = vec![self.directory.clone()];
         let mut follower = Follower::new(self.session.client(), directories, NO_DEBOUNCE).with_logger(report);
@@ -178,7 +178,7 @@ impl LookupQuery<'_> {
     }
 }
 
-/// Each address once: a port may be there for two protocols.
+/// One line per distinct address; a port may be registered for two protocols.
 fn address_lines(endpoints: &[LookupEndpoint]) -> String {
     let mut addresses: Vec<&str> = Vec::new();
     for endpoint in endpoints {
@@ -194,7 +194,7 @@ fn is_missing(failure: &Failure) -> bool {
     error.and_then(SdkError::store_code) == Some(KEY_NOT_FOUND)
 }
 
-/// What a key `PORT-PROTOCOL` or `PORT-PROTOCOL.ID` says; none for keys that are something else.
+/// Parses a `PORT-PROTOCOL` or `PORT-PROTOCOL.ID` key; `None` for any other key.
 fn endpoint_from_key(name: &str, address: &str) -> Option<LookupEndpoint> {
     let (port, protocol, container) = parse_endpoint_key(name)?;
     is_address(address).then(|| LookupEndpoint {
@@ -205,7 +205,7 @@ fn endpoint_from_key(name: &str, address: &str) -> Option<LookupEndpoint> {
     })
 }
 
-/// Whether a value is a host and a port, which can stand in a line of its own.
+/// Whether a value is `host:port` without whitespace or control characters.
 fn is_address(value: &str) -> bool {
     let strange = |letter: char| letter.is_whitespace() || letter.is_control();
     value.rsplit_once(':').is_some_and(|(host, port)| {

@@ -1,4 +1,4 @@
-//! `member` and `cluster-health`: who is in the cluster and how they are.
+//! `member` and `cluster-health`: cluster membership and member health.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::args::{HealthArgs, MemberCommand};
 use crate::exit::{Failure, NOT_HEALTHY, Outcome, STORE_ERROR};
 use crate::terminal::{StopSignals, print, print_line};
 
-/// Time between two looks of `cluster-health --forever`.
+/// Poll interval of `cluster-health --forever`.
 const HEALTH_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(crate) async fn member(session: &Session, command: MemberCommand) -> Outcome {
@@ -26,13 +26,13 @@ pub(crate) async fn member(session: &Session, command: MemberCommand) -> Outcome
 async fn list(session: &Session) -> Outcome {
     let client = session.client();
     let failed = |error| session.members_failed(error);
-    // etcdctl lists members in one shape.
+    // etcdctl ignores the output format when listing members.
     if session.style() == CliStyle::Berth && session.key_format() != &KeyFormat::Simple {
         let members = client.standings().await.map_err(failed)?;
         return print_member_statuses(members, session.key_format() == &KeyFormat::Json);
     }
     let members = client.members().await.map_err(failed)?;
-    // Without a leader the list is still worth showing: nobody is marked then.
+    // Without a leader, still print the list, with no member marked as leader.
     let leader = client.leader().await.map(|leader| leader.id).unwrap_or_default();
     for member in &members {
         print_line(&format_member(member, &leader))?;
@@ -40,7 +40,7 @@ async fn list(session: &Session) -> Outcome {
     Ok(0)
 }
 
-/// The members with what etcd does not tell of them.
+/// Prints the members with status that etcd v2 does not report, such as the learner flag.
 fn print_member_statuses(members: Vec<Standing>, json: bool) -> Outcome {
     if json {
         let body = StandingsBody { members };
@@ -112,7 +112,7 @@ fn start_command(name: &str, peer_url: &str, cluster: &str) -> String {
     )
 }
 
-/// All members as the new one has to know them.
+/// The `--initial-cluster` value for the new member.
 fn initial_cluster(name: &str, id: &str, members: &[Member]) -> String {
     let mut cluster = Vec::new();
     for member in members {
@@ -124,7 +124,7 @@ fn initial_cluster(name: &str, id: &str, members: &[Member]) -> String {
     cluster.join(",")
 }
 
-/// What the new member is to be started with, in etcd's words.
+/// The `ETCD_*` environment variables to start the new member with.
 fn etcd_environment(name: &str, id: &str, members: &[Member]) -> String {
     let cluster = initial_cluster(name, id, members);
     format!(
@@ -173,7 +173,7 @@ async fn move_leader(session: &Session, member: Option<String>) -> Outcome {
     Ok(0)
 }
 
-/// The id of a member by its id or name.
+/// Resolves a member ID or name to its ID.
 fn resolve_member_id<'a>(members: &'a [Member], wanted: &str) -> Result<&'a str, Failure> {
     let named: Vec<&Member> = members
         .iter()
@@ -225,11 +225,11 @@ async fn check_cluster_health(session: &Session) -> Outcome {
             });
         }
     };
-    // Who does not tell it, as a member of etcd might, is believed.
+    // Skip the cluster ID check if the server does not report one, which may be the case with etcd.
     let cluster = session.client().cluster_id(None).await.ok().flatten();
     let mut healthy = 0;
     for member in &members {
-        // The hosts of `berth up` all name 127.0.0.1, where only the local one answers.
+        // Hosts started with `berth up` all advertise 127.0.0.1, which reaches only the local member.
         let shares_urls = members
             .iter()
             .any(|other| other.id != member.id && other.client_urls == member.client_urls);
@@ -254,7 +254,7 @@ async fn check_cluster_health(session: &Session) -> Outcome {
     Ok(code)
 }
 
-/// Has the local member ask that of another host. Older builds cannot.
+/// Checks the health of another host's member through the local member. Older builds do not support this.
 async fn remote_health_problem(session: &Session, member: &Member) -> Option<&'static str> {
     let path = key_path("/berth/hosts", &format!("{}/health", member.name));
     let response = session.client().raw(Method::GET, &path, None).await.ok()?;
@@ -269,7 +269,8 @@ async fn remote_health_problem(session: &Session, member: &Member) -> Option<&'s
     }
 }
 
-/// Whether a member's process closes an empty connection to one of its peer URLs. The kernel accepts one for a frozen process, too.
+/// Probes a member's peer URLs by waiting for it to close an empty connection. Connecting is not enough: the
+/// kernel also accepts for a frozen process.
 async fn accepts_peers(member: &Member) -> bool {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     const PROBE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
@@ -286,7 +287,7 @@ async fn accepts_peers(member: &Member) -> bool {
     false
 }
 
-/// Asks a member at one URL after the other until it answers.
+/// Checks a member's health, trying each client URL until one responds.
 async fn check_member(session: &Session, member: &Member, cluster: Option<&str>) -> Result<bool, Failure> {
     let id = &member.id;
     if member.client_urls.is_empty() {
@@ -335,7 +336,7 @@ async fn check_member(session: &Session, member: &Member, cluster: Option<&str>)
     Ok(false)
 }
 
-/// The cluster for which a URL answers, if it is not this one.
+/// The cluster ID that a URL reports, if it differs from ours.
 async fn other_cluster(session: &Session, url: &str, cluster: Option<&str>) -> Option<String> {
     let (endpoint, cluster) = (Endpoint::parse(url, None).ok()?, cluster?);
     let reported = session.client().cluster_id(Some(&endpoint)).await.ok()??;

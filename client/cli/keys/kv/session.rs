@@ -1,4 +1,4 @@
-//! A client of the store with the manners of the name that berth was called by.
+//! A store client that behaves like `berth` or `etcdctl`, depending on the name the binary was invoked by.
 
 use std::io;
 use std::time::Duration;
@@ -14,45 +14,45 @@ use crate::args::{Format, GlobalFlags, StoreClientFlags};
 use crate::exit::{self, FAILED, Failure, STORE_ERROR, STORE_UNREACHABLE};
 use crate::terminal::{note, print};
 
-/// The port of an endpoint that names none.
+/// Port used when an endpoint specifies none.
 const DEFAULT_PORT: u16 = 2379;
 
-/// Whose manners: words, exit codes, which members are asked.
+/// Which CLI's conventions apply to messages, exit codes and endpoint selection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CliStyle {
-    /// berth's own.
+    /// Berth's own conventions.
     Berth,
-    /// Those of etcdctl, to the byte.
+    /// Byte-for-byte compatible with etcdctl.
     Etcdctl,
 }
 
-/// How a key is printed.
+/// Output format for keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum KeyFormat {
-    /// Its value.
+    /// The value only.
     Simple,
-    /// Its value and its numbers.
+    /// The value with its indexes and TTL.
     Extended,
     /// A JSON document.
     Json,
-    /// A name that etcdctl does not know and complains about only after the request.
+    /// An unknown format name, which etcdctl reports only after sending the request.
     Unknown(String),
 }
 
-/// What it takes to reach the store.
+/// Settings for connecting to the store.
 #[derive(Debug, Clone)]
 pub(crate) struct ConnectionConfig {
     pub(crate) endpoints: String,
     pub(crate) request_timeout: Option<Duration>,
     pub(crate) total_timeout: Option<Duration>,
     pub(crate) debug: bool,
-    /// A name and a password with a colon between them; the password is asked for without.
+    /// `user:password`. Without the colon, the password is prompted for.
     pub(crate) user: Option<String>,
-    /// For members whose URLs are https.
+    /// TLS files for https endpoints.
     pub(crate) tls: TlsFiles,
 }
 
-/// A client of the store.
+/// A store client with the command's output settings.
 #[derive(Debug, Clone)]
 pub(crate) struct Session {
     client: EtcdClient,
@@ -63,7 +63,7 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    /// A session of `berth`.
+    /// Opens a session with Berth's conventions.
     pub(crate) fn open(global: &GlobalFlags, store: &StoreClientFlags) -> Result<Self, Failure> {
         let key_format = match global.format {
             Format::Text => KeyFormat::Simple,
@@ -86,12 +86,13 @@ impl Session {
         Self::new(connection, key_format, CliStyle::Berth)
     }
 
-    /// A session of etcdctl; [`Session::sync`] comes next.
+    /// Opens a session with etcdctl's conventions. Call [`Session::sync`] next.
     pub(crate) fn for_etcdctl(connection: ConnectionConfig, key_format: KeyFormat) -> Result<Self, Failure> {
         Self::new(connection, key_format, CliStyle::Etcdctl)
     }
 
-    /// The same for a command that sends a request for each key: a new connection for each would use up the host's ports.
+    /// A copy that reuses connections, for commands that send one request per key and would otherwise exhaust
+    /// ephemeral ports.
     pub(crate) fn with_keep_alive(&self) -> Self {
         Self {
             client: self.client.clone().keeping_connections(),
@@ -140,7 +141,7 @@ impl Session {
         })
     }
 
-    /// Goes on with the client URLs of all members, as etcdctl does in front of its commands.
+    /// Replaces the endpoints with the client URLs of all members, as etcdctl does before a command.
     pub(crate) async fn sync(&mut self) -> Result<(), Failure> {
         if self.debug {
             note(&format!(
@@ -169,7 +170,7 @@ impl Session {
             Err(MembersError::Unanswered(failures)) if failures::never_connected(&failures) => {
                 return Err(failures::failure(STORE_UNREACHABLE, &failures, false));
             }
-            // The command itself will find out with the members that were given.
+            // Keep the configured endpoints; the command itself will report any error.
             Err(MembersError::Unanswered(_) | MembersError::Refused { .. }) => {}
         }
         if self.debug {
@@ -178,7 +179,7 @@ impl Session {
         Ok(())
     }
 
-    /// Says which members will be asked.
+    /// Prints the endpoints in use, if `--debug` is set.
     pub(crate) fn log_endpoints(&self) {
         if self.debug {
             note(&format!("Cluster-Endpoints: {}", self.endpoint_list(", ")));
@@ -215,12 +216,13 @@ impl Session {
         self.send_with_timeout(call, false).await
     }
 
-    /// Sends a request that etcd's client tries only once; berth's own client decides by what happened.
+    /// Sends a request that etcd's client would not retry. Only the error format differs: Berth's client
+    /// retries based on the kind of failure.
     pub(crate) async fn send_once(&self, call: &KeysCall) -> Result<KeyAnswer, Failure> {
         self.send_with_timeout(call, true).await
     }
 
-    /// Waits for a change, without a limit.
+    /// Sends a watch request, without a timeout.
     pub(crate) async fn wait(&self, call: &KeysCall) -> Result<KeyAnswer, Failures> {
         self.client.send(call).await
     }
@@ -247,7 +249,7 @@ impl Session {
         }
     }
 
-    /// The end of a command that a request failed.
+    /// Converts a failed request to the command's error and exit code.
     pub(crate) fn failed(&self, failures: Failures, once: bool) -> Failure {
         match self.style {
             CliStyle::Berth => exit::store_failure(failures.into_error()),
@@ -255,7 +257,7 @@ impl Session {
         }
     }
 
-    /// The end of a command that makes no sense.
+    /// Builds a usage error.
     pub(crate) fn usage(&self, text: &str) -> Failure {
         match self.style {
             CliStyle::Berth => Failure::usage(text.to_owned()),
@@ -263,7 +265,7 @@ impl Session {
         }
     }
 
-    /// The end of a command on members.
+    /// Converts a members API error to the command's error and exit code.
     pub(crate) fn members_failed(&self, error: MembersError) -> Failure {
         match (self.style, error) {
             (_, MembersError::Refused { message, .. }) => Failure::usage(message),
@@ -276,7 +278,7 @@ impl Session {
         }
     }
 
-    /// Prints a key in the shape that was asked for.
+    /// Prints a key in the requested output format.
     pub(crate) fn show(&self, response: &KeyAnswer) -> io::Result<()> {
         match &self.key_format {
             KeyFormat::Simple => print(&show::simple(&response.event)),
@@ -290,7 +292,7 @@ impl Session {
     }
 }
 
-/// A request as a command line that can be pasted.
+/// Prints a request as an equivalent curl command.
 fn show_request(method: &Method, url: &str, form: Option<&str>) {
     let form = form.map(|form| format!(" -d \"{form}\"")).unwrap_or_default();
     note(&format!("cURL Command: curl -X {method} {url}{form}"));

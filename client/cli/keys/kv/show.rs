@@ -1,9 +1,9 @@
-//! Keys as text: etcdctl's three shapes. Pure.
+//! Formats keys in etcdctl's three output formats. No I/O.
 
 use berth_sdk::KeyAnswer;
 use berth_wire::etcd::{Event, Node};
 
-/// The value, or the one that was deleted.
+/// The `simple` format: the value, or the previous value after a delete.
 pub(super) fn simple(event: &Event) -> String {
     if event.action != "delete" {
         return format!("{}\n", value(&event.node));
@@ -12,7 +12,7 @@ pub(super) fn simple(event: &Event) -> String {
     format!("PrevNode.Value: {before}\n")
 }
 
-/// The numbers of a key and its value.
+/// The `extended` format: a key's indexes, TTL and value.
 pub(super) fn extended(response: &KeyAnswer) -> String {
     let node = &response.event.node;
     let mut text = format!(
@@ -37,7 +37,7 @@ fn value(node: &Node) -> &str {
     node.value.as_deref().unwrap_or_default()
 }
 
-/// The document that etcd's client makes of an answer: every field in its order, missing ones as `null`.
+/// The `json` format, as etcd's client encodes a response: same field order, and `null` for missing fields.
 pub(super) fn json(event: &Event) -> String {
     let mut text = String::from("{\"action\":");
     quote(&event.action, &mut text);
@@ -84,7 +84,7 @@ fn json_node(node: &Node, text: &mut String) {
     text.push('}');
 }
 
-/// A string as Go's encoder writes it: what HTML could take for markup is escaped too.
+/// Quotes a string like Go's `encoding/json`, which also escapes HTML characters.
 pub(crate) fn quote(value: &str, text: &mut String) {
     text.push('"');
     for c in value.chars() {

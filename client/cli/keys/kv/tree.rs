@@ -1,4 +1,4 @@
-//! `berth tree`: a directory with everything below it, drawn.
+//! `berth tree`: prints a directory recursively as a tree.
 
 use berth_sdk::KeysCall;
 use berth_wire::etcd::Node;
@@ -19,7 +19,7 @@ pub(crate) async fn run(session: &Session, args: TreeArgs) -> Outcome {
     Ok(0)
 }
 
-/// The tree and how much is in it.
+/// Renders the tree, followed by directory and key counts.
 fn draw(root: &Node, values: bool) -> String {
     let mut drawing = TreeRenderer {
         text: String::new(),

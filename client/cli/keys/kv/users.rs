@@ -1,4 +1,4 @@
-//! `user`, `role` and `auth`: who may do what in the store.
+//! `user`, `role` and `auth`: the store's access control commands.
 
 use berth_sdk::MembersError;
 use berth_wire::etcd::{KeyPermissions, Permissions, RoleChange, UserChange};
@@ -20,7 +20,7 @@ pub(crate) async fn user(session: &Session, command: UserCommand) -> Outcome {
             if session.is_json() {
                 return print_json(&found);
             }
-            // etcdctl's own list begins with a blank for each role.
+            // etcdctl prefixes the list with one space per role.
             let blanks = match session.style() {
                 CliStyle::Berth => String::new(),
                 CliStyle::Etcdctl => " ".repeat(found.roles.len()),
@@ -85,7 +85,7 @@ async fn update(session: &Session, change: &UserChange) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Refuses a user that is not there. One with a role that is not there is.
+/// Fails if the user does not exist. Succeeds for a user that references a missing role.
 async fn ensure_user_exists(session: &Session, user: &str) -> Result<(), Failure> {
     let users = session.client().users().await;
     let users = users.map_err(|error| session.members_failed(error))?;
@@ -101,14 +101,14 @@ async fn add(session: &Session, user_arg: &str) -> Outcome {
         Some((name, password)) => (name, Some(password.to_owned())),
         None => (user_arg, None),
     };
-    // etcdctl looks for a user with the name that was given, the password with it.
+    // etcdctl looks up the whole argument, including any `:password`.
     let lookup_name = match session.style() {
         CliStyle::Berth => name,
         CliStyle::Etcdctl => user_arg,
     };
     match client.user(lookup_name).await {
         Ok(_) => return Err(Failure::usage(format!("User {name} already exists"))),
-        // What else is wrong will be told by the request that follows.
+        // The next request will report any other error.
         Err(MembersError::Refused { .. } | MembersError::Unanswered(_)) => {}
     }
     let password = match given {
@@ -125,7 +125,7 @@ async fn add(session: &Session, user_arg: &str) -> Outcome {
     Ok(0)
 }
 
-/// Asks for a password. etcdctl asks on standard output.
+/// Prompts for a password. etcdctl writes the prompt to stdout.
 pub(crate) fn prompt_password(style: CliStyle, prompt: &str) -> Result<String, Failure> {
     match style {
         CliStyle::Berth => password::prompt(prompt, note_part),
@@ -184,7 +184,7 @@ pub(crate) async fn role(session: &Session, command: RoleCommand) -> Outcome {
     Ok(0)
 }
 
-/// Of this one refusal etcdctl tells only the status.
+/// When `role list` is rejected, etcdctl prints only the HTTP status.
 fn list_failed(session: &Session, error: MembersError) -> Failure {
     match (session.style(), error) {
         (CliStyle::Etcdctl, MembersError::Refused { status, .. }) => {
@@ -226,7 +226,7 @@ fn permissions(path: String, access: AccessArgs) -> Permissions {
     }
 }
 
-/// Refuses a path that no key can match.
+/// Rejects a non-canonical path, which could never match a key.
 pub(crate) fn check_path(path: &str) -> Result<(), Failure> {
     let canonical = canonical(path);
     if canonical == path {
@@ -237,7 +237,7 @@ pub(crate) fn check_path(path: &str) -> Result<(), Failure> {
     )))
 }
 
-/// A path with one slash in front and none twice; one at the end stays.
+/// Normalizes a path: one leading slash and no repeated slashes. A trailing slash is kept.
 fn canonical(path: &str) -> String {
     let mut parts: Vec<&str> = Vec::new();
     for part in path.split('/') {

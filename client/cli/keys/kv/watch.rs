@@ -1,4 +1,4 @@
-//! `watch` and `exec-watch`: changes of keys, printed or handed to a command.
+//! `watch` and `exec-watch`: print key changes or pass them to a command.
 
 use std::ffi::OsString;
 use std::process::{Child, Command};
@@ -11,24 +11,24 @@ use crate::exit::{Failure, Outcome};
 use crate::terminal::{StopSignals, note, print_line, report};
 use berth_discovery::follow::{EventOrGap, ResumableWatch, StoreBackoff};
 
-/// Commands of `exec-watch` that may run at the same time. At the bound the watch waits for the oldest one; the store
-/// keeps the changes of that time as long as its history reaches.
+/// Maximum number of concurrent `exec-watch` commands. At the limit the watch waits for the oldest, then
+/// catches up as far as the store's event history allows.
 const MAX_CONCURRENT_COMMANDS: usize = 32;
 
-/// One change after the other.
+/// A stream of key change events.
 pub(crate) struct ChangeStream<'a> {
     session: &'a Session,
     source: WatchMode<'a>,
 }
 
 enum WatchMode<'a> {
-    /// The next one, as etcdctl asks for it. Any failure is the end.
+    /// One watch request per event, as in etcdctl. Any error is fatal.
     Once {
         key: &'a str,
         recursive: bool,
         next: Option<u64>,
     },
-    /// Goes on after every failure and says which changes were missed.
+    /// Retries after errors and reports missed events.
     Forever {
         events: Box<ResumableWatch>,
         retry: StoreBackoff,
@@ -36,7 +36,7 @@ enum WatchMode<'a> {
 }
 
 impl<'a> ChangeStream<'a> {
-    /// Those of a key after an index, for `exec-watch`.
+    /// Watches a key after the given index, for `exec-watch`.
     pub(crate) fn new(session: &'a Session, key: &'a str, recursive: bool, after_index: Option<u64>) -> Self {
         Self::with_mode(session, key, recursive, after_index, true)
     }
@@ -87,7 +87,7 @@ impl<'a> ChangeStream<'a> {
     }
 }
 
-/// The index to wait for after one that was seen; 0 is none, as etcdctl has it.
+/// The `waitIndex` for an `--after-index` value. As in etcdctl, 0 means unset.
 fn wait_index(index: Option<u64>) -> Option<u64> {
     index
         .filter(|index| *index > 0)
@@ -103,7 +103,7 @@ pub(crate) async fn watch(session: &Session, args: WatchArgs) -> Outcome {
             response = changes.next() => response?,
             signal = stop_signals.next() => return Ok(signal_exit_code(session, signal)),
         };
-        // etcdctl is silent about directories, whatever the shape.
+        // etcdctl skips directory events in every output format.
         if response.event.node.dir {
             continue;
         }
@@ -120,7 +120,7 @@ pub(crate) async fn watch(session: &Session, args: WatchArgs) -> Outcome {
     }
 }
 
-/// The exit code of a watch that a signal ended: 0 as etcdctl has it on Ctrl-C.
+/// Exit code of a watch stopped by a signal. Ctrl-C gives 0, as in etcdctl.
 pub(super) fn signal_exit_code(session: &Session, signal: &str) -> u8 {
     match (session.style(), signal) {
         (_, "SIGINT") => 0,
@@ -165,7 +165,7 @@ fn cannot_run(session: &Session, program: &OsString, error: &std::io::Error) -> 
     }
 }
 
-/// Reaps what has ended, and waits for the oldest command when too many run.
+/// Reaps exited commands, and waits for the oldest if the concurrency limit is reached.
 async fn wait_for_free_slot(running: &mut Vec<Child>) -> Result<(), Failure> {
     let mut still = Vec::new();
     for mut child in running.drain(..) {
@@ -181,14 +181,14 @@ async fn wait_for_free_slot(running: &mut Vec<Child>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What a command of `exec-watch` finds in its environment.
+/// Environment variables passed to an `exec-watch` command.
 fn environment(response: &KeyAnswer) -> [(&'static str, String); 4] {
     let node = &response.event.node;
     [
         ("ETCD_WATCH_ACTION", response.event.action.clone()),
         ("ETCD_WATCH_MODIFIED_INDEX", node.modified_index.to_string()),
         ("ETCD_WATCH_KEY", node.key.clone()),
-        // The environment cannot hold a NUL; a value with one is cut there, as C strings are.
+        // Environment variables cannot contain NUL, so truncate the value there.
         (
             "ETCD_WATCH_VALUE",
             node.value

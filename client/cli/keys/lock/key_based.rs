@@ -1,4 +1,4 @@
-//! A lock on a store without the lock module: in-order keys with a time to live are the queue.
+//! Locking on a store without the lock module, using in-order keys with a TTL as the wait queue.
 
 use std::cell::{Cell, RefCell};
 
@@ -14,16 +14,16 @@ use crate::terminal::report;
 use berth_discovery::error_codes::KEY_NOT_FOUND;
 use berth_discovery::follow::StoreBackoff;
 
-/// One who queues.
+/// A lock waiter, queued with an in-order key.
 pub(super) struct KeyQueue<'a> {
     client: &'a EtcdClient,
     /// The directory of the queue.
     directory: &'a str,
-    /// The value of the place, which no other process may have.
+    /// The value of our queue entry; unique to this process.
     name: String,
-    /// Seconds.
+    /// TTL in seconds.
     ttl: u64,
-    /// The key of the place.
+    /// The key of our queue entry.
     entry_key: RefCell<Option<String>>,
 }
 
@@ -38,7 +38,7 @@ impl<'a> KeyQueue<'a> {
         }
     }
 
-    /// All places, in order; none where nobody has ever queued.
+    /// Lists the queue entries in order; empty if the directory does not exist.
     async fn list(&self) -> Result<(Vec<Node>, u64), Failures> {
         let call = KeysCall::get(self.directory, false, true, true);
         match self.client.send(&call).await {
@@ -48,9 +48,9 @@ impl<'a> KeyQueue<'a> {
         }
     }
 
-    /// The index of this process's place, which is taken at the end of the queue if there is none.
+    /// Returns the index of our queue entry, appending one if needed.
     async fn enqueue(&self) -> Result<(u64, Lease), Failures> {
-        // An earlier request may have taken one without an answer.
+        // An earlier request may have created the entry even though its response was lost.
         let (entries, _) = self.list().await?;
         let existing = entries.into_iter().find(|entry| self.is_mine(entry));
         let sent = BootTime::now();
@@ -71,7 +71,7 @@ impl<'a> KeyQueue<'a> {
         entry.value.as_ref() == Some(&self.name)
     }
 
-    /// Waits until no earlier place is left; false when this one is gone.
+    /// Waits until our entry is first in the queue. Returns false if the entry is gone.
     async fn wait_until_first(&self, own_index: u64) -> Result<bool, Failures> {
         loop {
             let (entries, index) = self.list().await?;
@@ -79,20 +79,20 @@ impl<'a> KeyQueue<'a> {
                 return Ok(false);
             }
             let earlier = entries.iter().filter(|entry| entry.created_index < own_index);
-            // Only the place just before matters: when it goes, one waiter wakes and not all of them.
+            // Watch only the preceding entry, to avoid a thundering herd.
             let Some(before) = earlier.max_by_key(|entry| entry.created_index) else {
                 return Ok(true);
             };
             let call = KeysCall::watch(&before.key, false, Some(index + 1));
             match self.client.send(&call).await {
-                // A history that was cleared is no trouble: the list is read again.
+                // An "event index cleared" error is harmless: the loop lists the queue again.
                 Err(failures) if failures.refusal().is_none() => return Err(failures),
                 Ok(_) | Err(_) => {}
             }
         }
     }
 
-    /// Waits at a place for its turn; none if the place was lost.
+    /// Enqueues and waits for the lock; `None` if our queue entry was lost.
     async fn wait(&self, retry: &mut StoreBackoff) -> Result<Option<HeldLock>, Failures> {
         let (own_index, lease) = self.enqueue().await?;
         retry.reset();

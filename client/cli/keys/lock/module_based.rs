@@ -1,4 +1,4 @@
-//! A lock of the store's lock module, which keeps the queue and answers when the turn has come.
+//! Locking through the store's lock module, which manages the queue and responds once the lock is acquired.
 
 use berth_sdk::{EtcdClient, Method, query_of};
 
@@ -7,13 +7,13 @@ use crate::exit::Failure;
 use crate::keys::store_module::{acquire, call_module};
 use crate::lease::Renewal;
 
-/// One who queues. The name stands for the place: no other process may have it.
+/// A lock waiter, identified in the queue by a name unique to this process.
 pub(super) struct ModuleQueue<'a> {
     pub(super) client: &'a EtcdClient,
-    /// The path of the lock in the module.
+    /// URL path of the lock in the lock module.
     pub(super) path: String,
     pub(super) name: String,
-    /// Seconds.
+    /// TTL in seconds.
     pub(super) ttl: u64,
 }
 

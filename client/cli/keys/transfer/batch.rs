@@ -1,18 +1,18 @@
-//! Keys of an import that travel in one transaction. A store takes a snapshot after a number of log entries, so with an entry for
-//! each key a large import spends most of its time on snapshots.
+//! Batches imported keys into transactions. The store snapshots every N log entries, so with one entry per
+//! key a large import would spend most of its time on snapshots.
 
 use berth_wire::transaction::{SetWrite, Transaction, Write};
 
 use super::{ExportLine, LineResult, write_key};
 use crate::keys::kv::Session;
 
-/// The most writes that a store takes in one transaction; the next line begins another batch.
+/// The store's limit on writes per transaction. The next line starts a new batch.
 const MAX_BATCH_KEYS: usize = 100;
 
-/// With so many bytes of keys and values a batch is sent too: other clients wait while it is applied.
+/// Size of keys and values at which a batch is flushed, because applying it blocks other clients.
 const MAX_BATCH_BYTES: usize = 64 * 1024;
 
-/// Lines of keys, each with its number.
+/// Keys to write, each with its input line number.
 #[derive(Debug, Default)]
 pub(super) struct Batch {
     lines: Vec<(u64, ExportLine)>,
@@ -33,7 +33,7 @@ impl Batch {
         self.lines.len() >= MAX_BATCH_KEYS || self.bytes >= MAX_BATCH_BYTES
     }
 
-    /// Writes the keys, and tells what became of each line up to the first whose fate is unknown.
+    /// Writes the keys and returns each line's result, stopping at the first whose outcome is unknown.
     pub(super) async fn write(self, session: Session, skip_existing: bool) -> Vec<(u64, String, LineResult)> {
         if let [(number, first), _, ..] = &self.lines[..] {
             match session
@@ -54,7 +54,8 @@ impl Batch {
                         LineResult::Indeterminate(error.into()),
                     )];
                 }
-                // The store knows no transactions, or refuses one of the keys: single writes tell which.
+                // The store does not support transactions, or rejected a key. Fall back to single writes to
+                // find out which.
                 Err(_) => {}
             }
         }

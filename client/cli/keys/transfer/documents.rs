@@ -1,4 +1,4 @@
-//! Keys in other JSON than lines: the answer of a v2 endpoint, and what formatters make of that or of an export.
+//! Imports JSON that is not line-based: a v2 API response, or a pretty-printed response or export.
 
 use berth_wire::etcd::Node;
 use serde::Deserialize;
@@ -6,18 +6,18 @@ use serde::de::IgnoredAny;
 
 use super::{INPUT_FORMAT_HINT, describe_json_error};
 
-/// The longest text that is read: all of it is in memory at once. `berth export` has no such limit.
+/// Size limit for a document, which is held in memory in full. The line format of `berth export` has no such limit.
 pub(super) const MAX_DOCUMENT_BYTES: u64 = 256 << 20;
 
-/// What an answer has, and no line of an export.
+/// JSON fields that occur in a v2 response but never in an export line.
 const RESPONSE_FIELDS: [&[u8]; 3] = [b"\"action\":", b"\"node\":", b"\"nodes\":"];
 
-/// An answer of a v2 endpoint, or a key with what is below it.
+/// A v2 API response, or a node with its children.
 #[derive(Debug, Deserialize)]
 #[serde(
     rename_all = "camelCase",
     deny_unknown_fields,
-    expecting = "a key, or an answer of /v2/keys"
+    expecting = "a key, or a response from /v2/keys"
 )]
 struct ResponseOrNode {
     #[serde(rename = "action")]
@@ -56,9 +56,9 @@ impl From<ResponseOrNode> for Node {
     }
 }
 
-/// Whether a text with this beginning has to be read as a whole, since its lines are no keys.
+/// Whether input with these first bytes must be parsed as a document rather than line by line.
 pub(super) fn is_document(first_bytes: &[u8]) -> bool {
-    // Editors on Windows begin a file with a mark.
+    // Windows editors may add a byte order mark.
     let text = first_bytes
         .strip_prefix(b"\xef\xbb\xbf")
         .unwrap_or(first_bytes)
@@ -72,7 +72,7 @@ pub(super) fn is_document(first_bytes: &[u8]) -> bool {
     }
 }
 
-/// The keys of a text, parents in front of their children.
+/// Parses a document into a flat list of nodes, parents before children.
 pub(super) fn nodes(text: &[u8]) -> Result<Vec<Node>, String> {
     let objects: Result<Vec<ResponseOrNode>, _> = if text.trim_ascii_start().starts_with(b"[") {
         serde_json::from_slice(text)
@@ -87,7 +87,7 @@ pub(super) fn nodes(text: &[u8]) -> Result<Vec<Node>, String> {
     let mut found = Vec::new();
     while let Some(mut node) = waiting.pop() {
         waiting.extend(std::mem::take(&mut node.nodes).into_iter().rev());
-        // The root is there already, and has no name in answers.
+        // Skip the root: it always exists and has no key in responses.
         if !(node.dir && node.key.trim_matches('/').is_empty()) {
             found.push(node);
         }
@@ -138,6 +138,9 @@ mod tests {
         let v3 = keys("{\n \"header\": {},\n \"kvs\": []\n}");
         assert!(v3.starts_with("line 2: unknown field `header`"), "{v3}");
         let cut = keys("{\n \"key\": \"/a\"");
-        assert_eq!(cut, format!("line 2: it ends in the middle; {INPUT_FORMAT_HINT}"));
+        assert_eq!(
+            cut,
+            format!("line 2: unexpected end of input; {INPUT_FORMAT_HINT}")
+        );
     }
 }

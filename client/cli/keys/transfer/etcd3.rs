@@ -1,4 +1,5 @@
-//! `berth import --etcd`: copies the v3 keys and leases of a running etcd into a running store, and may follow their changes.
+//! `berth import --etcd`: copies the v3 keys and leases of a running etcd into a running store, and
+//! optionally keeps mirroring changes.
 
 mod leases;
 mod source;
@@ -23,23 +24,24 @@ use crate::terminal::note;
 use leases::LeaseMirror;
 use source::SourceEtcd;
 
-/// As a key the first of all, and as the end of a range none.
+/// `\0`: the smallest key, and as `range_end`, no upper limit.
 const ALL_KEYS: &[u8] = b"\0";
 
-/// Keys that are asked for at first, and at most. etcd counts the rest of the range for each page, so pages double while they are
-/// smaller than [`PAGE_BYTES`].
+/// Initial and maximum page size in keys. etcd counts the rest of the range for every page, so the size
+/// doubles while pages are smaller than [`PAGE_BYTES`].
 const PAGE_KEYS: std::ops::RangeInclusive<i64> = 64..=16_384;
 const PAGE_BYTES: usize = 4 << 20;
 
-/// Operations and bytes of one transaction, but for one with a single key: below what a store takes by default.
+/// Operation and byte limits per transaction, within the store's default limits. A single large key may
+/// exceed the byte limit.
 const MAX_TXN_OPS: usize = 128;
 const MAX_TXN_BYTES: usize = 1 << 20;
 
-/// A watch that breaks is opened again after this pause, so many times without a change in between; then the import fails.
+/// Delay before reopening a broken watch, and the number of retries without an event after which the import fails.
 const WATCH_RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_WATCH_RETRIES: u32 = 30;
 
-/// Keys with what is to become of them; none stands for a delete.
+/// New values by key; `None` means delete.
 type Changes = BTreeMap<Bytes, Option<KeyValue>>;
 
 pub(crate) async fn import(session: &Session, args: ImportCommandArgs) -> Outcome {
@@ -63,7 +65,7 @@ struct Mirror {
     source: SourceEtcd,
     target: EtcdClient,
     leases: LeaseMirror,
-    /// The revision of etcd that the store has, or is getting with the first copy.
+    /// The source revision mirrored so far, or the one that the initial copy reads at.
     revision: i64,
 }
 
@@ -95,13 +97,13 @@ impl Mirror {
         Ok(())
     }
 
-    /// Refuses what would do harm, before the first write.
+    /// Safety checks before the first write.
     async fn preflight_check(&mut self) -> anyhow::Result<()> {
         let source_has_auth = self.source.log_in().await.context("cannot log in to etcd")?;
         let source_header = self.source.header().await?;
         let own: Result<RangeResponse, _> = self.target.v3("kv/range", &probe()).await;
         let own = own
-            .context("the store does not answer in v3")?
+            .context("cannot reach the store's v3 API")?
             .header
             .unwrap_or_default();
         ensure!(
@@ -110,14 +112,14 @@ impl Mirror {
         );
         ensure!(
             !source_has_auth || self.target.auth_enabled().await?,
-            "etcd has its users switched on and this store has not, so everybody could read the keys here: run `berth auth \
+            "authentication is enabled in etcd but not in this store, so anyone could read the keys here: run `berth auth \
              enable` first, or restore a snapshot, which has the users too"
         );
         self.revision = source_header.revision;
         Ok(())
     }
 
-    /// Copies the keys as they are at one revision, and counts them.
+    /// Copies all keys at a single revision and returns their count.
     async fn copy_all_keys(&self) -> anyhow::Result<u64> {
         let bar = super::bar("keys");
         let mut request = RangeRequest {
@@ -152,7 +154,7 @@ impl Mirror {
         }
     }
 
-    /// Copies changes until a signal comes, and then up to the revision that etcd has at that moment.
+    /// Mirrors changes until a signal arrives, then catches up to etcd's revision at that time.
     async fn follow(&mut self, stop: &mut ShutdownSignals) -> anyhow::Result<()> {
         let (mut last, mut failures) = (i64::MAX, 0);
         let mut watch = None;
@@ -188,7 +190,7 @@ impl Mirror {
         }
         ensure!(
             !response.canceled,
-            "etcd has ended the watch: {}",
+            "etcd cancelled the watch: {}",
             response.cancel_reason
         );
         let mut changes = Changes::new();
@@ -211,7 +213,7 @@ impl Mirror {
         let expired = self.leases.copy(lease_ids).await?;
         let (mut batch, mut bytes) = (Vec::new(), 0);
         for (key, kv) in changes {
-            // etcd has removed such a key by now.
+            // etcd has already deleted keys whose lease expired.
             let kv = kv.filter(|kv| !expired.contains(&kv.lease));
             let size = key.len() + kv.as_ref().map_or(0, |kv| kv.value.len());
             if batch.len() == MAX_TXN_OPS || bytes + size > MAX_TXN_BYTES {
@@ -235,7 +237,7 @@ impl Mirror {
         let written = self.target.v3::<Done>("kv/txn", &request).await;
         written
             .map(drop)
-            .with_context(|| format!("the store does not take the keys from \"{first}\" on"))
+            .with_context(|| format!("cannot write the keys from \"{first}\" on"))
     }
 }
 
@@ -254,7 +256,7 @@ fn operation(key: Bytes, kv: Option<KeyValue>) -> RequestOp {
     }
 }
 
-/// A read that costs nothing, for the header of its answer.
+/// A cheap range request, used to get a response header.
 fn probe() -> RangeRequest {
     RangeRequest {
         key: Bytes::from_static(ALL_KEYS),
@@ -263,7 +265,7 @@ fn probe() -> RangeRequest {
     }
 }
 
-/// Ctrl-C, or the signal of a service manager.
+/// Listens for SIGINT and SIGTERM.
 struct ShutdownSignals([Signal; 2]);
 
 impl ShutdownSignals {

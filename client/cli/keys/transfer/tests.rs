@@ -1,4 +1,4 @@
-//! Lines and how they are read.
+//! Tests for parsing export lines.
 
 use super::*;
 
@@ -18,8 +18,8 @@ fn export_lines_round_trip() {
 #[test]
 fn invalid_lines_report_the_reason() {
     for (text, why) in [
-        ("{", "it ends in the middle"),
-        ("x", "it is no JSON"),
+        ("{", "unexpected end of input"),
+        ("x", "invalid JSON"),
         (r#""x""#, "expected an object such as"),
         (r#"{"value":"1"}"#, "missing field `key`"),
         (r#"{"key":"a","value":"1"}"#, "is not below /"),

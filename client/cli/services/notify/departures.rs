@@ -1,4 +1,4 @@
-//! Which instances of services have gone between two looks, and why.
+//! Detects which service instances disappeared between two snapshots of the registry, and why.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,12 +8,12 @@ use berth_discovery::announce::{self, CHANGES, HEALTHY};
 use berth_discovery::endpoints::{EndpointOwners, Instance, ServiceEndpoint, documents, sanitize, services};
 use berth_discovery::follow::{Change, KeyValueMap};
 
-/// An instance that has gone.
+/// A service instance that has disappeared.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub(super) struct Departure {
-    /// The services that it was an instance of, and how many each has left.
+    /// The services it belonged to, each with its number of remaining instances.
     pub(super) services: BTreeMap<String, usize>,
-    /// Its name, id and host, where they are known.
+    /// The instance's name, ID and host, if known.
     pub(super) name: String,
     pub(super) id: String,
     pub(super) host: String,
@@ -21,11 +21,11 @@ pub(super) struct Departure {
     pub(super) reason: String,
 }
 
-/// What was there at the last look.
+/// Holds the previous registry snapshot, to diff against.
 #[derive(Debug)]
 pub(super) struct DepartureTracker {
     directory: String,
-    /// Only these services, if there are any.
+    /// The services to track; empty means all.
     service_filter: Vec<String>,
     files: Option<KeyValueMap>,
 }
@@ -41,7 +41,7 @@ impl DepartureTracker {
         }
     }
 
-    /// Notes what is there now. Returns what has gone; nothing at the first look.
+    /// Stores the new snapshot and returns the instances that disappeared. The first call returns none.
     pub(super) fn update(&mut self, change: Change) -> Vec<Departure> {
         let Some(old) = self.files.replace(change.files) else {
             return Vec::new();
@@ -69,7 +69,7 @@ impl DepartureTracker {
                     Some(known) => later
                         .iter()
                         .any(|found| found.id == known.id && found.state == HEALTHY),
-                    // One that has started again has another address, as a rule.
+                    // A restarted instance usually has a new address, so compare the counts.
                     None => left >= count_same_port(endpoints, endpoint),
                 };
                 if has_moved {
@@ -99,7 +99,7 @@ impl DepartureTracker {
         gone.into_values().collect()
     }
 
-    /// How many services were there at the last look.
+    /// The number of services in the last snapshot.
     pub(super) fn count(&self) -> usize {
         self.files
             .as_ref()
@@ -118,7 +118,7 @@ impl DepartureTracker {
         documents(&self.directory, files)
     }
 
-    /// What the host says of an instance: now, or as the last thing.
+    /// The reason reported by the instance's host, from its current document or its latest change log entry.
     fn reported_reason(
         &self,
         files: &KeyValueMap,
@@ -137,14 +137,14 @@ impl DepartureTracker {
     }
 }
 
-/// Whether a place that is found now is the same as before. Of an instance that nobody tells more of only the address is known;
-/// others may share that with one on another host.
+/// Whether a current endpoint is the same as an earlier one. Compares IDs too if known, because instances on
+/// different hosts can share an address.
 fn is_same_endpoint(found: &ServiceEndpoint, before: &ServiceEndpoint, instance: Option<&Instance>) -> bool {
     let id_matches = instance.is_none() || found.id.is_empty() || found.id == before.id;
     id_matches && found.is_same_endpoint(before)
 }
 
-/// How many have the same port.
+/// Counts the endpoints with the same port and protocol.
 fn count_same_port(endpoints: &[ServiceEndpoint], like: &ServiceEndpoint) -> usize {
     let same = |endpoint: &&ServiceEndpoint| endpoint.port == like.port && endpoint.protocol == like.protocol;
     endpoints.iter().filter(same).count()
@@ -201,13 +201,13 @@ mod tests {
             ("db/1-tcp", "c:1"),
         ];
         assert_eq!(observe(&mut tracker, &two, &[]), none);
-        // The second takes the place of the first.
+        // The second instance takes over the first one's key.
         let one = [("web/80-tcp", "b:80"), ("db/1-tcp", "c:1")];
         assert_eq!(
             observe(&mut tracker, &one, &[]),
             [r#"{"web": 1} a:80 its host has taken it out"#]
         );
-        // It starts again elsewhere.
+        // The instance restarts at another address.
         let moved = [("web/80-tcp", "d:80"), ("db/1-tcp", "c:1")];
         assert_eq!(observe(&mut tracker, &moved, &[]), none);
         assert_eq!(

@@ -1,4 +1,4 @@
-//! Hands notices to the command and the URL that were named, with a bound on the tries.
+//! Delivers notices to the configured command and webhook URL, with a limited number of retries.
 
 use std::time::Duration;
 
@@ -11,23 +11,23 @@ use crate::args::{HookUrl, NotifyArgs};
 use crate::shell;
 use crate::terminal::report;
 
-/// How often a document is tried.
+/// Maximum delivery attempts per payload.
 const MAX_ATTEMPTS: u32 = 5;
 
-/// First pause after a failure; it doubles each time, so that all tries take 15 s and the time of the receiver.
+/// Initial retry delay. It doubles each time, for a total backoff of 15 s.
 const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
 
-/// Longest time of one try.
+/// Timeout of one delivery attempt.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Who is told.
+/// A destination for notifications.
 enum Receiver {
     Command(String),
     Url(HookUrl),
 }
 
-/// Hands on one document after the other, until there are no more senders. A receiver that is back hears how many notices it has
-/// missed.
+/// Delivers batches in order until the channel closes. After a failure, a receiver's next payload includes
+/// the number of missed notices.
 pub(super) async fn deliver(args: NotifyArgs, mut queue: mpsc::Receiver<NoticeBatch>) {
     let command = args.command.map(Receiver::Command);
     let receivers = command.into_iter().chain(args.url.map(Receiver::Url));
@@ -46,7 +46,7 @@ pub(super) async fn deliver(args: NotifyArgs, mut queue: mpsc::Receiver<NoticeBa
 }
 
 impl Receiver {
-    /// Tries several times; the error is the last one.
+    /// Delivers with retries, and returns the last error if all attempts fail.
     async fn send_with_retries(&self, document: &str) -> Result<(), String> {
         let mut backoff = INITIAL_BACKOFF;
         for _ in 1..MAX_ATTEMPTS {

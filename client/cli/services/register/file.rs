@@ -1,4 +1,4 @@
-//! The file of services: their names, and below each the flags of `berth register`. YAML, and with it JSON, or TOML.
+//! The services file: maps service names to `berth register` flags, in YAML, JSON or TOML.
 
 use std::path::Path;
 
@@ -12,7 +12,7 @@ use crate::config_yaml::{Token, Tokens};
 
 const NOT_A_SERVICE: &str = "services are names, with lines of FLAG: VALUE below each";
 
-/// A service before its words are understood.
+/// A service entry whose settings are not yet validated.
 #[derive(Debug)]
 struct Entry {
     name: String,
@@ -27,14 +27,14 @@ struct Setting {
     line: usize,
 }
 
-/// Reads a file; the error names it and the line.
+/// Loads a services file. Errors include the file name and line.
 pub(super) fn load(file: &Path) -> Result<Vec<ServiceFlags>, String> {
     let text = config_file::read(file)?;
     let is_toml = file
         .extension()
         .is_some_and(|end| end.eq_ignore_ascii_case("toml"));
     let found = read(file, &text, is_toml)?;
-    // Whoever saves it may have emptied it for a moment.
+    // Reject an empty file: an editor may have truncated it while saving.
     if found.is_empty() {
         return Err(format!("{}: there are no services in it", file.display()));
     }
@@ -76,7 +76,7 @@ fn read(file: &Path, text: &str, is_toml: bool) -> Result<Vec<ServiceFlags>, Str
                 .any(|other| other.name == flags.name && other.addr.contains(address))
         };
         if let Some(address) = flags.addr.iter().find(|address| is_duplicate(address)) {
-            return Err(error_at(entry.line, &format!("it is there twice at {address}")));
+            return Err(error_at(entry.line, &format!("duplicate service at {address}")));
         }
         found.push(flags);
     }
@@ -98,7 +98,7 @@ where
     while let Some(name) = name(&mut tokens)? {
         let line = tokens.line;
         if entries.iter().any(|entry| entry.name == name) {
-            return tokens.error(&format!("{name}: it is there twice"));
+            return tokens.error(&format!("{name}: duplicate service"));
         }
         let Token::Mapping = tokens.next()? else {
             return tokens.error(NOT_A_SERVICE);
@@ -107,15 +107,13 @@ where
         while let Some(flag) = self::name(&mut tokens)? {
             let line = tokens.line;
             if settings.iter().any(|setting| setting.flag == flag) {
-                return tokens.error(&format!("{name}: {flag} is there twice"));
+                return tokens.error(&format!("{name}: duplicate setting {flag}"));
             }
             let value = match tokens.next()? {
                 Token::Text(value) => value,
                 Token::List => Some(tokens.list(&flag)?),
                 Token::Mapping | Token::Close | Token::Document | Token::End => {
-                    return tokens.error(&format!(
-                        "{name}: {flag}: a text, a number or a list belongs there"
-                    ));
+                    return tokens.error(&format!("{name}: {flag}: expected a string, a number or a list"));
                 }
             };
             settings.extend(value.map(|value| Setting { flag, value, line }));
@@ -126,7 +124,7 @@ where
     Ok(entries)
 }
 
-/// The next name of a mapping; none at its end.
+/// The next key of a YAML mapping; `None` at its end.
 fn name<'i, E>(tokens: &mut Tokens<'_, E>) -> Result<Option<String>, String>
 where
     E: Iterator<Item = Result<(Event<'i>, Span), ScanError>>,
@@ -135,7 +133,7 @@ where
         Token::Close => Ok(None),
         Token::Text(Some(name)) => Ok(Some(name)),
         Token::Text(None) | Token::List | Token::Mapping | Token::Document | Token::End => {
-            tokens.error("a name belongs there")
+            tokens.error("expected a name")
         }
     }
 }
@@ -227,15 +225,15 @@ mod tests {
             ("\ndb:\n  addr: x", "f line 3: db: invalid value 'x'"),
             (
                 "db:\n  addr: x:1\ndb:\n  addr: x:2",
-                "f line 3: db: it is there twice",
+                "f line 3: db: duplicate service",
             ),
             (
                 "db:\n  addr: x:1\ne:\n  name: db\n  addr: x:1",
-                "f line 3: e: it is there twice at x:1/tcp",
+                "f line 3: e: duplicate service at x:1/tcp",
             ),
             (
                 "db:\n  addr: x:1\n  addr: x:2",
-                "f line 3: db: addr is there twice",
+                "f line 3: db: duplicate setting addr",
             ),
             ("- db", "f line 1: services are names"),
             ("db: x:1", "f line 1: services are names"),

@@ -1,4 +1,4 @@
-//! Whether a service works, found out again and again.
+//! Periodic health checks for registered services.
 
 use std::time::Duration;
 
@@ -12,16 +12,16 @@ use tokio::time::{sleep, timeout};
 use crate::args::{ServiceAddress, ServiceCheck, ServiceFlags};
 use crate::shell;
 
-/// Time between the first two checks, which doubles until one works: what has just started is found at once.
+/// Initial check interval, doubled until a check passes, so that a new service becomes discoverable quickly.
 const INITIAL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// What the checks of a service have come to.
+/// A service's current health check result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Health {
     pub(super) state: InstanceState,
-    /// Why it is not found.
+    /// Why the instance is excluded from discovery.
     pub(super) reason: String,
-    /// RFC 3339.
+    /// Time of the last state change, in RFC 3339 format.
     pub(super) since: String,
 }
 
@@ -32,7 +32,7 @@ impl Health {
     }
 }
 
-/// Checks one address for ever, and notes when it begins or ceases to work. It does not until a check has worked.
+/// Checks one address forever and publishes health transitions. It is not healthy until a check has passed.
 pub(super) async fn monitor(
     check: ServiceCheck,
     address: ServiceAddress,
@@ -48,18 +48,18 @@ pub(super) async fn monitor(
                 (failures, interval) = (0, flags.interval);
                 if health.borrow().state != InstanceState::Healthy {
                     health.send_replace(Health::new(InstanceState::Healthy, String::new()));
-                    tracing::info!(service = name, %address, "it works");
+                    tracing::info!(service = name, %address, "service is healthy");
                 }
             }
             Err(why) => {
                 failures += 1;
-                tracing::debug!(service = name, %address, why, "a check has failed");
+                tracing::debug!(service = name, %address, why, "health check failed");
                 let before = health.borrow().state;
                 if failures >= flags.retries && before != InstanceState::Unhealthy {
                     if before == InstanceState::Healthy {
-                        tracing::warn!(service = name, %address, why, "it does not work and is taken out");
+                        tracing::warn!(service = name, %address, why, "service is unhealthy, removing it from discovery");
                     } else {
-                        tracing::warn!(service = name, %address, why, "it is not found until its check succeeds");
+                        tracing::warn!(service = name, %address, why, "service is not discoverable until its check succeeds");
                     }
                     health.send_replace(Health::new(InstanceState::Unhealthy, why));
                 }
@@ -71,7 +71,7 @@ pub(super) async fn monitor(
 }
 
 async fn check_once(check: &ServiceCheck, address: &ServiceAddress, limit: Duration) -> Result<(), String> {
-    // A service on all addresses answers here too.
+    // A service that listens on all addresses is reachable on loopback.
     let host = address.host.as_deref().unwrap_or("127.0.0.1");
     let target = format!("{host}:{}", address.port);
     let timed_out = |_| format!("{target} did not answer within {limit:?}");

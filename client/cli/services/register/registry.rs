@@ -1,4 +1,4 @@
-//! All services of a host that are no containers, and those of them that work.
+//! Tracks a host's non-container services and their health.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -11,13 +11,13 @@ use tokio::task::JoinSet;
 use super::health::{self, Health};
 use crate::args::{ServiceAddress, ServiceFlags};
 
-/// What the announcer goes by.
+/// Channel that publishes registrations to the announcer.
 pub(super) type RegistrationsSender = watch::Sender<Registrations>;
 
-/// The services that are to be registered.
+/// The services to register.
 #[derive(Debug)]
 pub(super) struct LocalRegistry {
-    /// By the ids.
+    /// Keyed by instance ID.
     instances: BTreeMap<String, Instance>,
     sender: RegistrationsSender,
 }
@@ -27,7 +27,7 @@ struct Instance {
     flags: ServiceFlags,
     registration: Registration,
     health: watch::Receiver<Health>,
-    /// Ends the checks when it goes.
+    /// Dropping this cancels the health checks.
     _checks: JoinSet<()>,
 }
 
@@ -39,7 +39,7 @@ impl LocalRegistry {
         }
     }
 
-    /// From now on these are all. One that is as it was goes on without a gap.
+    /// Replaces the set of services. Unchanged instances continue without interruption.
     pub(super) fn replace(&mut self, services: Vec<ServiceFlags>) {
         let mut old = std::mem::take(&mut self.instances);
         for flags in services {
@@ -54,7 +54,8 @@ impl LocalRegistry {
         self.publish();
     }
 
-    /// Keeps the list up to date, for ever: whoever asks why a service is not found learns it from there, too.
+    /// Republishes the registrations on every health change, forever. Unhealthy instances are included so
+    /// that `berth why` can explain them.
     pub(super) async fn follow(&mut self) {
         loop {
             let mut changes = JoinSet::new();
@@ -62,13 +63,13 @@ impl LocalRegistry {
                 let mut health = instance.health.clone();
                 let seen = health.borrow().clone();
                 changes.spawn(async move {
-                    // One without checks never changes.
+                    // The health of an instance without checks never changes.
                     if health.wait_for(|health| *health != seen).await.is_err() {
                         std::future::pending::<()>().await;
                     }
                 });
             }
-            // What changes from here on is seen above.
+            // The tasks spawned above catch any change after this point.
             self.publish();
             if changes.join_next().await.is_none() {
                 std::future::pending::<()>().await;
@@ -108,7 +109,7 @@ impl Instance {
         }
     }
 
-    /// What is told of it now.
+    /// The instance's registration, with its current health.
     fn registration(&self) -> Registration {
         let Health { state, reason, since } = self.health.borrow().clone();
         Registration {
@@ -120,7 +121,7 @@ impl Instance {
     }
 }
 
-/// A service as the engine would tell of a container.
+/// Builds a service's registration in the form the engine uses for containers.
 fn registration(id: &str, flags: &ServiceFlags, address: &ServiceAddress) -> Registration {
     let tags = flags.tag.iter().map(|tag| tag.replace(',', r"\,"));
     let tags = tags.collect::<Vec<_>>().join(",");
@@ -147,7 +148,7 @@ fn registration(id: &str, flags: &ServiceFlags, address: &ServiceAddress) -> Reg
     }
 }
 
-/// An id as containers have them: the same for the same service of a host, so that the next process goes on with its keys.
+/// A container-style ID, stable for a given host and service, so that a restarted process reuses its keys.
 fn id(name: &str, address: &ServiceAddress) -> String {
     let host = nix::unistd::gethostname().unwrap_or_default();
     let part = |part: u8| {
@@ -205,7 +206,7 @@ mod tests {
         tokio::select! {
             () = registry.follow() => {}
             settled = receiver.wait_for(is_settled) => {
-                let settled = settled.expect("a board");
+                let settled = settled.expect("a registry");
                 let failing = settled.iter().find(|found| !found.is_found()).expect("the failing one");
                 assert!(failing.reason.contains("no"), "{}", failing.reason);
             }

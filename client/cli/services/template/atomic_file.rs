@@ -1,4 +1,4 @@
-//! Puts a new file in the place of an old one, whole or not at all.
+//! Atomic file replacement.
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
@@ -8,20 +8,20 @@ use std::path::{Path, PathBuf};
 
 use crate::args::Owner;
 
-/// The mode of a file that was not there.
+/// Default mode of a newly created file.
 const NEW_MODE: u32 = 0o644;
 
-/// What the mode of a file is made of.
+/// Mask for the permission bits of a file mode.
 const MODE_BITS: u32 = 0o7777;
 
-/// What the new file is to be, where the old one does not decide it.
+/// Mode and owner for the new file. Unset values are copied from the old file.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Ownership {
     pub(super) mode: Option<u32>,
     pub(super) owner: Option<Owner>,
 }
 
-/// A new file beside the one that it is to replace. It is removed unless it is put there.
+/// A temporary file next to its target. Deleted on drop unless committed.
 #[derive(Debug)]
 pub(super) struct StagedFile {
     file: File,
@@ -31,14 +31,14 @@ pub(super) struct StagedFile {
 
 impl Drop for StagedFile {
     fn drop(&mut self) {
-        // It has been renamed as a rule.
+        // Normally the file has already been renamed.
         if self.owns_path() {
             drop(fs::remove_file(&self.path));
         }
     }
 }
 
-/// Whether a file has this text, and this mode and owner where they are asked for.
+/// Whether a file already has this content, and the requested mode and owner, if any.
 pub(super) fn is_up_to_date(target: &Path, text: &str, ownership: Ownership) -> bool {
     let Ok(old) = fs::metadata(target) else {
         return false;
@@ -53,7 +53,8 @@ pub(super) fn is_up_to_date(target: &Path, text: &str, ownership: Ownership) -> 
 }
 
 impl StagedFile {
-    /// Writes the new file beside `target`, with the mode and the owner that the old one has. A link stays one.
+    /// Writes a temporary file next to `target`, by default with its mode and owner. A symlink is followed,
+    /// not replaced.
     pub(super) fn write(target: &Path, text: &str, ownership: Ownership) -> io::Result<Self> {
         let target = match fs::canonicalize(target) {
             Err(error) if error.kind() == ErrorKind::NotFound => target.to_owned(),
@@ -64,17 +65,17 @@ impl StagedFile {
             found => Some(found?),
         };
         if old.as_ref().is_some_and(|old| !old.is_file()) {
-            return Err(io::Error::other("it is no file"));
+            return Err(io::Error::other("not a regular file"));
         }
         let name = target
             .file_name()
-            .ok_or_else(|| io::Error::other("it is no file"))?;
-        // No pattern such as *.conf or * takes it for one of the files.
+            .ok_or_else(|| io::Error::other("not a regular file"))?;
+        // Use a dotfile name that globs such as `*.conf` or `*` do not match.
         let mut temp_name = OsString::from(".");
         temp_name.push(name);
         temp_name.push(".berth");
         let path = target.with_file_name(temp_name);
-        // One that a killed process has left.
+        // Remove a leftover from a killed process.
         drop(fs::remove_file(&path));
         let mut options = OpenOptions::new();
         let file = options.write(true).create_new(true).mode(0o600).open(&path)?;
@@ -90,18 +91,18 @@ impl StagedFile {
             fchown(file, user, group)?;
         }
         let mode = ownership.mode.or(old.map(|old| old.mode() & MODE_BITS));
-        // After the owner, for a change of that takes some bits away.
+        // Set the mode after `fchown`, which clears the setuid and setgid bits.
         file.set_permissions(fs::Permissions::from_mode(mode.unwrap_or(NEW_MODE)))?;
         file.sync_all()?;
         Ok(staged)
     }
 
-    /// Where it is until it is put in its place.
+    /// The path of the temporary file.
     pub(super) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Whether it still is where it was written: another process for the same target writes in the same place.
+    /// Whether the temporary path still refers to our file. Another process with the same target uses the same path.
     fn owns_path(&self) -> bool {
         let same =
             |own: fs::Metadata, found: fs::Metadata| (own.dev(), own.ino()) == (found.dev(), found.ino());
@@ -111,20 +112,20 @@ impl StagedFile {
             .is_ok_and(|own| found.is_ok_and(|found| same(own, found)))
     }
 
-    /// Puts it in the place of the old one.
+    /// Renames the temporary file over the target.
     pub(super) fn commit(self) -> io::Result<()> {
         if !self.owns_path() {
             return Err(io::Error::other("another process writes it, too"));
         }
         match fs::rename(&self.path, &self.target) {
-            // A file that is mounted, as containers get them, can only be written over.
+            // A bind-mounted file, common in containers, can only be overwritten in place.
             Err(error) if error.kind() == ErrorKind::ResourceBusy => {
                 let text = fs::read(&self.path)?;
                 fs::write(&self.target, text)
             }
             Err(error) => Err(error),
             Ok(()) => match self.target.parent() {
-                // After a power cut there is one of the two.
+                // Sync the directory, so that either the old or the new file survives a power failure.
                 Some(directory) if !directory.as_os_str().is_empty() => File::open(directory)?.sync_all(),
                 Some(_) | None => Ok(()),
             },
@@ -139,7 +140,7 @@ mod tests {
     #[test]
     fn replace_preserves_mode_and_symlinks_without_leftovers() {
         let directory = std::env::temp_dir().join(format!("berth-swap-{}", std::process::id()));
-        fs::create_dir_all(&directory).expect("a folder");
+        fs::create_dir_all(&directory).expect("a directory");
         let (target, link) = (directory.join("x.conf"), directory.join("link"));
         let put = |target: &Path, text: &str, ownership| {
             let staged = StagedFile::write(target, text, ownership).expect("a file");
@@ -171,11 +172,11 @@ mod tests {
         last.commit().expect("a swap");
         assert_eq!(fs::read(&target).expect("a file"), b"four");
         assert_eq!(
-            fs::read_dir(&directory).expect("a folder").count(),
+            fs::read_dir(&directory).expect("a directory").count(),
             2,
-            "nothing is left beside"
+            "no temporary file is left"
         );
         assert!(StagedFile::write(&directory, "x", Ownership::default()).is_err());
-        fs::remove_dir_all(&directory).expect("an end");
+        fs::remove_dir_all(&directory).expect("cleanup");
     }
 }

@@ -1,9 +1,9 @@
-//! The words in commands that check files and tell of them: `{{.src}}` is the file to read, `{{.dest}}` the one that is made.
+//! Placeholders in check and reload commands: `{{.src}}` is the file to read and `{{.dest}}` the target file.
 
 use std::path::Path;
 
-/// A command for one file. Where it has no such word it is the same for every file. Other words in double braces are left alone:
-/// docker's `--format` has them, too.
+/// Substitutes one file's paths into a command. Other `{{…}}` expressions are left unchanged, since
+/// `docker --format` uses them too.
 pub(super) fn line(command: &str, src: &Path, dest: &Path) -> Result<String, String> {
     let (mut line, mut rest) = (String::new(), command);
     while let Some((before, after)) = rest.split_once("{{") {
@@ -38,7 +38,7 @@ pub(super) fn line(command: &str, src: &Path, dest: &Path) -> Result<String, Str
     Ok(line)
 }
 
-/// A path as a shell reads it. Others may have put it into quotes themselves.
+/// Shell-quotes a path, but only if necessary, because the command may already quote the placeholder.
 fn quoted(path: &Path) -> String {
     let path = path.display().to_string();
     let is_plain = |letter: char| letter.is_alphanumeric() || "/._-+".contains(letter);

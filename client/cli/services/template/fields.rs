@@ -1,5 +1,5 @@
-//! Fields of values, and whether there is something to write: Go takes the first from a map as nothing, and writes the second as
-//! `<no value>`, which belongs into no file.
+//! Strict field access and output for templates. Go returns nil for a missing map field and prints it as
+//! `<no value>`, which must never reach a file.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,13 +8,13 @@ use gotmpl::{FuncMap, TemplateError, Value};
 
 use super::services::{ENDPOINT_FIELDS, SERVICE_FIELDS};
 
-/// The function that finds a field of a value, and that of a field, and so on; a name that no template can have.
+/// Internal function that resolves a field chain such as `.A.B`. Its name is not a valid template identifier.
 pub(super) const FIELD_FUNCTION: &str = "field of a value";
 
-/// The function that every value goes through before it is written, behind the words that made it.
+/// Internal function that checks each value before it is output. Its first argument is the action's source text.
 pub(super) const OUTPUT_FUNCTION: &str = "value that is written";
 
-/// What `get` and `gets` give.
+/// Fields of the records returned by `get` and `gets`.
 pub(super) const PAIR_FIELDS: [&str; 2] = ["Key", "Value"];
 
 pub(super) fn add(functions: &mut FuncMap) {
@@ -43,7 +43,7 @@ fn lookup_field(value: &Value, name: &str) -> Result<Value, String> {
                 .find(|record| has_exact_fields(fields, record))
             {
                 Some(record) => Err(format!("there is no .{name}, only .{}", record.join(", ."))),
-                // What JSON may have or not.
+                // Fields of parsed JSON are optional.
                 None => Ok(Value::Nil),
             },
         },
@@ -66,7 +66,7 @@ fn lookup_field(value: &Value, name: &str) -> Result<Value, String> {
     }
 }
 
-/// The fields of what functions give. A name that is not among them is a mistake.
+/// Field sets of the records that template functions return. Accessing any other field is an error.
 const RECORDS: [&[&str]; 3] = [&PAIR_FIELDS, &ENDPOINT_FIELDS, &SERVICE_FIELDS];
 
 fn has_exact_fields(fields: &BTreeMap<Arc<str>, Value>, record: &[&str]) -> bool {

@@ -1,4 +1,5 @@
-//! Looks through a template that was read: what cannot be right is found before it runs, and the rest says where it fails.
+//! Walks a parsed template to detect errors before execution, and instruments it so that runtime errors have
+//! line numbers.
 
 use std::collections::BTreeSet;
 
@@ -9,33 +10,32 @@ use gotmpl::parse::{
 use super::fields::{FIELD_FUNCTION, OUTPUT_FUNCTION};
 use super::migration_hints::replacement_hint;
 
-/// The function that notes the line; a name that no template can have.
+/// Internal function that records the current line. Its name is not a valid template identifier.
 pub(super) const LINE_MARKER_FUNCTION: &str = "line of a template";
 
-/// The functions whose first argument is what they work on. What comes by a pipe is that, as in consul-template; Go would make it
-/// the last one.
+/// Functions that receive a piped value as their first argument, as in consul-template. Go would pass it last.
 pub(super) const PIPE_FIRST_FUNCTIONS: [&str; 5] = ["split", "join", "contains", "replace", "trimSuffix"];
 
-/// Most letters of a template that an error repeats.
+/// Maximum number of template characters quoted in an error.
 const MAX_EXCERPT_CHARS: usize = 60;
 
-/// The name of such a function behind a pipe.
+/// Internal name of the variant of a function that takes piped input.
 pub(super) fn piped_function_name(function: &str) -> String {
     format!("{function} behind a pipe")
 }
 
-/// Puts a note of its line in front of each action, and looks for names that are not there.
+/// Inserts a line marker before each template action and checks for undefined names.
 pub(super) struct Instrumenter<'a> {
     text: &'a str,
     functions: &'a BTreeSet<&'a str>,
     templates: BTreeSet<SmolStr>,
-    /// Those that can be seen, with their dollars.
+    /// Variables in scope, including the `$` prefix.
     variables: Vec<SmolStr>,
-    /// The dot is something.
+    /// Whether `.` has a value here.
     has_dot: bool,
-    /// `$` is something.
+    /// Whether `$` has a value here.
     has_root: bool,
-    /// The first mistake, with its line.
+    /// The first error, with its line number.
     first_error: Option<(usize, String)>,
 }
 
@@ -52,7 +52,7 @@ impl<'a> Instrumenter<'a> {
         }
     }
 
-    /// Marks a template, or a part of one that has a name. The error has its line.
+    /// Instruments the main template or a `define` block. An error includes its line number.
     pub(super) fn template(&mut self, body: &mut ListNode, has_name: bool) -> Result<(), (usize, String)> {
         self.variables = vec!["$".into()];
         (self.has_dot, self.has_root) = (has_name, has_name);
@@ -74,7 +74,7 @@ impl<'a> Instrumenter<'a> {
         }
     }
 
-    /// Looks through a node; the place of one that can fail.
+    /// Visits a node. Returns its position if it can fail at runtime.
     fn node(&mut self, node: &mut Node) -> Option<Pos> {
         match node {
             Node::List(list) => {
@@ -168,7 +168,7 @@ impl<'a> Instrumenter<'a> {
             Expr::Pipe(_, pipe) => self.pipe(pipe),
             Expr::Chain(pos, inner, fields) => {
                 self.expression(inner);
-                // A function with words behind it is another thing.
+                // Do not rewrite a field chain on a function name, which may be followed by arguments.
                 if !matches!(**inner, Expr::Identifier(..)) {
                     *expression = field(*pos, (**inner).clone(), fields);
                 }
@@ -190,7 +190,7 @@ impl<'a> Instrumenter<'a> {
         }
     }
 
-    /// A template begins with nothing.
+    /// Rejects field access where `.` has no value, as at the top level of a template.
     fn check_dot(&mut self, pos: Pos, has_value: bool, fields: &[SmolStr]) {
         if !has_value {
             let name = fields.first().map_or("", SmolStr::as_str);
@@ -200,7 +200,7 @@ impl<'a> Instrumenter<'a> {
         }
     }
 
-    /// What stands in an action.
+    /// An action's source text, truncated for error messages.
     fn action_excerpt(&self, pos: Pos) -> String {
         let rest = self.text.get(pos.offset..).unwrap_or_default();
         let inside = rest.split("}}").next().unwrap_or_default();
@@ -212,7 +212,7 @@ impl<'a> Instrumenter<'a> {
     }
 }
 
-/// The field of a value, found by a function of ours.
+/// Rewrites a field access as a call to the internal field lookup function.
 fn field(pos: Pos, value: Expr, fields: &[SmolStr]) -> Expr {
     let names = fields.iter().map(|name| Expr::String(pos, name.as_str().into()));
     let function = Expr::Identifier(pos, FIELD_FUNCTION.into());

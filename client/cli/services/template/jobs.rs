@@ -1,4 +1,4 @@
-//! What there is to make: templates as the command line names them, and the resources of confd, one in each `conf.d/*.toml`.
+//! Builds template jobs from command-line arguments and from confd resources (`conf.d/*.toml`).
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,11 +12,11 @@ use super::scope::Scope;
 use crate::args::{Owner, TemplateArgs, TemplatePair};
 use crate::config_file;
 
-/// One file that is made of a template.
+/// One file to render from a template.
 #[derive(Debug, Clone)]
 pub(super) struct Job {
     pub(super) file: PathBuf,
-    /// None for a text that is printed.
+    /// `None` prints to stdout.
     pub(super) target: Option<PathBuf>,
     pub(super) scope: Scope,
     pub(super) ownership: Ownership,
@@ -24,7 +24,7 @@ pub(super) struct Job {
     pub(super) reload: Option<String>,
 }
 
-/// A resource of confd, with its words.
+/// A confd template resource file, with confd's field names.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ResourceFile {
@@ -47,14 +47,14 @@ struct Resource {
     reload_cmd: Option<String>,
 }
 
-/// What the settings of confd itself say of its resources; the rest of them is about its store.
+/// The part of `confd.toml` that affects resources. The rest configures confd's backend.
 #[derive(Debug, Default, Deserialize)]
 struct ConfdSettings {
     #[serde(default)]
     prefix: String,
 }
 
-/// All that the command line names. The error says what is wrong with a resource or a command.
+/// Collects all jobs from the command line. Fails on an invalid resource or command.
 pub(super) fn jobs(args: &TemplateArgs) -> Result<Vec<Job>, String> {
     let mut jobs = Vec::new();
     for TemplatePair { file, target } in &args.templates {
@@ -79,7 +79,7 @@ pub(super) fn jobs(args: &TemplateArgs) -> Result<Vec<Job>, String> {
         }
     }
     for job in &jobs {
-        // Now, and not when the first file has changed.
+        // Validate the commands now rather than when a file first changes.
         for (flag, command) in [("--check", &job.check), ("--reload", &job.reload)] {
             let found = command.as_ref().map_or(Ok(String::new()), |command| {
                 line(command, Path::new(""), Path::new(""))
@@ -90,7 +90,7 @@ pub(super) fn jobs(args: &TemplateArgs) -> Result<Vec<Job>, String> {
     Ok(jobs)
 }
 
-/// The resources of a folder, or of the one of confd that it is.
+/// Lists the resource files in a directory, or in its `conf.d` subdirectory if it has one.
 fn resources_in(directory: &Path) -> Result<Vec<PathBuf>, String> {
     let below = directory.join("conf.d");
     let directory = if below.is_dir() {
@@ -116,7 +116,7 @@ fn resources_in(directory: &Path) -> Result<Vec<PathBuf>, String> {
     Ok(found)
 }
 
-/// Whether a file is a resource and not a template for TOML.
+/// Whether a file is a confd resource rather than a template that produces TOML.
 fn is_resource(file: &Path) -> bool {
     let is_toml = file.extension().is_some_and(|end| end == "toml");
     let text = is_toml.then(|| fs::read_to_string(file).unwrap_or_default());
@@ -129,7 +129,7 @@ fn is_resource(file: &Path) -> bool {
 fn job_from_resource(file: &Path, args: &TemplateArgs) -> Result<Job, String> {
     let ResourceFile { template } = read(file)?;
     let path_error = |what: &str| format!("{}: {what}", file.display());
-    // The folder of confd has the resources and the templates side by side.
+    // In confd's layout, `conf.d` and `templates` are sibling directories.
     let beside = file.parent().filter(|beside| beside.file_name().is_some());
     let directory = beside.map_or(Path::new(".."), |beside| beside.parent().unwrap_or(Path::new("")));
     let settings = directory.join("confd.toml");
@@ -146,7 +146,7 @@ fn job_from_resource(file: &Path, args: &TemplateArgs) -> Result<Job, String> {
         .ok()
         .filter(|mode| mode.is_none_or(|mode| mode <= 0o7777));
     let mode = mode.ok_or_else(|| path_error("mode must be an octal number such as \"0640\""))?;
-    // confd writes -1 for none.
+    // confd uses -1 for an unset uid or gid.
     let id = |id: Option<i64>| id.and_then(|id| u32::try_from(id).ok());
     let owner = Owner {
         user: id(template.uid),

@@ -1,4 +1,4 @@
-//! Functions of templates that read keys, as confd has them: what they find is in the order of the keys.
+//! confd-compatible template functions that read keys. Results are sorted by key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use super::reader::{StoreReader, normalize_key};
 use super::scope::{Files, Scope};
 use super::values::{Arguments, base, register, text};
 
-/// Adds the functions, for a template that sees so much of the store.
+/// Registers the key functions, restricted to the keys in `scope`.
 pub(super) fn add(functions: &mut FuncMap, reader: &Arc<StoreReader>, scope: &Scope) {
     let scoped_reader = |reader: &Arc<StoreReader>| {
         let (reader, scope) = (Arc::clone(reader), scope.clone());
@@ -71,12 +71,12 @@ fn value(files: Files, key: &str) -> Option<String> {
         .map(|(_, value)| value)
 }
 
-/// A key with its value, by the names that confd gave them.
+/// A key-value record with confd's field names.
 fn pair(key: &str, value: &str) -> Value {
     BTreeMap::from([("Key".to_owned(), text(key)), ("Value".to_owned(), text(value))]).into()
 }
 
-/// The files that a pattern such as `/app/*/port` means.
+/// The keys and values that match a glob such as `/app/*/port`.
 fn matching_keys(
     args: Arguments<'_>,
     files: impl Fn(Arguments<'_>, &str) -> Result<Files, gotmpl::TemplateError>,
@@ -91,7 +91,7 @@ fn matching_keys(
     Ok(found)
 }
 
-/// The names of what stands in a directory, or of a file itself.
+/// The names of a directory's children, or a key's own base name.
 fn names(files: &[(String, String)], directory: &str, only_directories: bool) -> BTreeSet<String> {
     let names = files.iter().filter_map(|(key, _)| {
         if key == directory {

@@ -1,6 +1,6 @@
-//! Words that users of consul-template and confd bring, and what to write here instead.
+//! Suggested replacements for unsupported consul-template and confd functions.
 
-/// What to write in place of a function that is not there; nothing for words that nobody has.
+/// The hint for an unsupported template function; `None` if neither consul-template nor confd has it.
 pub(super) fn replacement_hint(function: &str) -> Option<&'static str> {
     Some(match function {
         "tree" | "safeTree" | "secrets" => "write gets \"/dir/*\"",
@@ -13,7 +13,9 @@ pub(super) fn replacement_hint(function: &str) -> Option<&'static str> {
         }
         "byKey" | "byTag" => "write {{if contains .Tags \"TAG\"}} inside of {{range}}",
         "parseJSON" => "write json",
-        "toJSON" | "toJSONPretty" | "toUnescapedJSON" => "write json, which makes JSON of all but texts",
+        "toJSON" | "toJSONPretty" | "toUnescapedJSON" => {
+            "write json, which encodes everything except strings"
+        }
         "parseInt" | "parseUint" | "parseFloat" => "write atoi",
         "subtract" => "write sub 5 2",
         "multiply" => "write mul 5 2",
@@ -23,7 +25,7 @@ pub(super) fn replacement_hint(function: &str) -> Option<&'static str> {
         "regexReplaceAll" => "write replace \"text\" \"old\" \"new\" -1",
         "regexMatch" => "write contains \"text\" \"part\"",
         "executeTemplate" => "write {{template \"name\" .}}",
-        "datetime" | "timestamp" => "with the time each look would be a change",
+        "datetime" | "timestamp" => "a timestamp would change the file on every render",
         "lookupSRV" => "write service \"web\"",
         _ => return None,
     })

@@ -1,6 +1,6 @@
-//! Patterns for keys, as Go's `path.Match` has them: `*` and `?` stand for no slash, `[a-z]` for one letter.
+//! Key globs with Go's `path.Match` syntax: `*` and `?` never match a slash, and `[a-z]` matches one character.
 
-/// Whether a key is meant. A pattern that cannot be read means none.
+/// Whether a key matches the glob. A malformed pattern matches nothing.
 pub(super) fn matches(pattern: &str, key: &str) -> bool {
     let parts = pattern.split('/').count();
     parts == key.split('/').count()
@@ -10,7 +10,7 @@ pub(super) fn matches(pattern: &str, key: &str) -> bool {
         })
 }
 
-/// One part of a path. Only the last star is tried again, so that it takes no longer than both lengths multiplied.
+/// Matches one path segment. Backtracks only to the last `*`, so it runs in O(pattern length × name length).
 fn matches_segment(pattern: &[char], name: &[char]) -> bool {
     let (mut at, mut read) = (0, 0);
     let mut star = None;
@@ -31,7 +31,7 @@ fn matches_segment(pattern: &[char], name: &[char]) -> bool {
     pattern[at..].iter().all(|rest| *rest == '*')
 }
 
-/// How much of a pattern stands for this letter.
+/// Matches one character and returns the number of pattern characters consumed.
 fn letter(pattern: &[char], letter: char) -> Option<usize> {
     match pattern {
         ['?', ..] => Some(1),

@@ -1,4 +1,4 @@
-//! What one run of a template reads of the store: each key or directory once, and at which index that was.
+//! Read cache for one template render: fetches each key or directory once and records the store index of the read.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -8,7 +8,7 @@ use tokio::runtime::Handle;
 
 use berth_discovery::follow::{KeyValueMap, list};
 
-/// Reads while a template runs, in a thread that may wait.
+/// Reads keys during a template render, on a blocking thread.
 #[derive(Debug)]
 pub(super) struct StoreReader {
     store: EtcdClient,
@@ -16,19 +16,19 @@ pub(super) struct StoreReader {
     cache: Mutex<ReadCache>,
 }
 
-/// What was read.
+/// The keys read during one render.
 #[derive(Debug, Default)]
 pub(super) struct ReadCache {
-    /// The values of all files.
+    /// The values of all keys read.
     files: KeyValueMap,
-    /// What was asked for, and the index of the store at which it was so.
+    /// The requested paths, each with the store index at which it was read.
     pub(super) read_indexes: BTreeMap<String, u64>,
-    /// Why the store did not answer.
+    /// The error, if the store was unreachable.
     pub(super) failure: Option<SdkError>,
 }
 
 impl StoreReader {
-    /// A reader for a template that runs outside of the runtime's own threads.
+    /// Creates a reader. It blocks, so it must be used outside the async runtime's worker threads.
     pub(super) fn new(store: EtcdClient, runtime: Handle) -> Self {
         Self {
             store,
@@ -37,12 +37,12 @@ impl StoreReader {
         }
     }
 
-    /// What was read so far.
+    /// Locks the cache of keys read so far.
     pub(super) fn cache(&self) -> MutexGuard<'_, ReadCache> {
         self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The files that are `key` or stand below it, in their order.
+    /// The keys and values at or below `key`, sorted by key.
     pub(super) fn files(&self, key: &str) -> Result<Vec<(String, String)>, String> {
         let key = normalize_key(key);
         if !self.cache().covers(&key) {
@@ -72,7 +72,7 @@ impl StoreReader {
             Err(failures) => {
                 let error = failures.into_error();
                 let text = error.chain();
-                // A store that refuses is there: only this template fails, and no other one waits for it.
+                // A rejected request is not an outage: only this template fails, and the others proceed.
                 if !error.is_store_refusal() {
                     cache.failure = Some(error);
                 }
@@ -83,7 +83,7 @@ impl StoreReader {
 }
 
 impl ReadCache {
-    /// Whether a key was read, or a directory above it. What is hidden is in no listing.
+    /// Whether a key is cached, directly or through a parent directory. Listings do not include hidden keys.
     fn covers(&self, key: &str) -> bool {
         let read = |above: &str| self.read_indexes.contains_key(above) && !is_hidden_below(above, key);
         let ends = key.match_indices('/').map(|(at, _)| at).skip(1);
@@ -98,7 +98,7 @@ fn is_hidden_below(directory: &str, key: &str) -> bool {
     below.contains("/_")
 }
 
-/// A key as the store has it: a slash in front, none at the end, none twice.
+/// Normalizes a key: a leading slash, no trailing slash and no repeated slashes.
 pub(super) fn normalize_key(key: &str) -> String {
     let parts: Vec<&str> = key
         .split('/')

@@ -1,4 +1,4 @@
-//! The part of the store that a template sees: all of it, or what a resource of confd names.
+//! The keys visible to a template: the whole store, or those listed in a confd resource.
 
 use gotmpl::TemplateError;
 
@@ -8,12 +8,12 @@ use super::values::Arguments;
 /// Keys with their values.
 pub(super) type Files = Vec<(String, String)>;
 
-/// A prefix that keys stand below without having it, and those of them that are seen.
+/// A prefix implicitly prepended to a template's keys, and the subtrees visible under it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Scope {
-    /// With a slash in front and none behind; empty for the whole store.
+    /// Has a leading but no trailing slash; empty for the whole store.
     prefix: String,
-    /// All without an entry.
+    /// The visible subtrees; empty means all.
     keys: Vec<String>,
 }
 
@@ -25,12 +25,12 @@ impl Scope {
         }
     }
 
-    /// A key as the store has it.
+    /// The full store key, including the prefix.
     pub(super) fn full_key(&self, key: &str) -> String {
         normalize_key(&format!("{}{key}", self.prefix))
     }
 
-    /// The files that are `key` or stand below it, by their names in the template.
+    /// The visible keys and values at or below `key`, with the prefix stripped.
     pub(super) fn files(
         &self,
         reader: &StoreReader,

@@ -1,4 +1,4 @@
-//! Functions of templates that tell where services answer: `service "web"` and `services`.
+//! Template functions for service discovery: `service "web"` and `services`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,16 +11,16 @@ use crate::args::parse_port_filter;
 use berth_discovery::announce::key_segment_error;
 use berth_discovery::endpoints::{self, EndpointOwners, INSTANCES_DIR, Instance, ServiceEndpoint};
 
-/// What a place has. The first ones are the words of `berth lookup`, those with a capital letter are consul-template's.
+/// Fields of an endpoint record. Lower-case names follow `berth lookup`, capitalized ones consul-template.
 pub(super) const ENDPOINT_FIELDS: [&str; 14] = [
     "address", "host", "port", "protocol", "name", "service", "tags", "id", "Address", "Port", "Name",
     "Tags", "ID", "Node",
 ];
 
-/// What a service of the list of all has.
+/// Fields of a record returned by `services`.
 pub(super) const SERVICE_FIELDS: [&str; 5] = ["name", "tags", "instances", "Name", "Tags"];
 
-/// Adds the functions. `directory` is that of the services.
+/// Registers the service functions. `directory` is the key prefix of all services.
 pub(super) fn add(functions: &mut FuncMap, reader: &Arc<StoreReader>, directory: &str) {
     let (store, prefix) = (Arc::clone(reader), directory.to_owned());
     register(functions, "service", move |args| {
@@ -32,7 +32,7 @@ pub(super) fn add(functions: &mut FuncMap, reader: &Arc<StoreReader>, directory:
             strip_health_filter(args, &query)?
         };
         let found = endpoints(&store, args, &prefix, name)?;
-        // In consul's words a tag stands in front of the name; here a name may have a dot itself.
+        // Consul's syntax is `tag.name`, but Berth names may contain dots, so try that only as a fallback.
         let (Some((tag, name)), true) = (name.rsplit_once('.'), found.is_empty()) else {
             return Ok(found.into());
         };
@@ -66,7 +66,7 @@ pub(super) fn add(functions: &mut FuncMap, reader: &Arc<StoreReader>, directory:
     });
 }
 
-/// The name without what consul-template says of health behind it: only what works is registered.
+/// Strips consul-template's health filter (`|passing`) from a name. Only healthy instances are registered anyway.
 fn strip_health_filter<'a>(args: Arguments<'_>, query: &'a str) -> Result<&'a str, TemplateError> {
     let (name, health) = query.split_once('|').unwrap_or((query, "passing"));
     if let Some(other) = health
@@ -83,7 +83,7 @@ fn strip_health_filter<'a>(args: Arguments<'_>, query: &'a str) -> Result<&'a st
     Ok(name)
 }
 
-/// The places of a service, or those with the port that was asked for.
+/// A service's endpoints, filtered by port if one was given.
 fn endpoints(
     store: &StoreReader,
     args: Arguments<'_>,
@@ -110,7 +110,7 @@ fn endpoints(
         .collect())
 }
 
-/// The places below a key in the directory of services, each address once.
+/// Reads the endpoints below a key in the services directory, deduplicated by address.
 fn read_endpoints(
     reader: &StoreReader,
     args: Arguments<'_>,
@@ -129,7 +129,7 @@ fn read_endpoints(
     Ok(services)
 }
 
-/// What engines tell about instances; older ones tell nothing.
+/// Reads the instance documents that engines publish. Older engines publish none.
 fn documents(reader: &StoreReader, args: Arguments<'_>, key: &str) -> Result<Vec<Instance>, TemplateError> {
     let files = reader.files(key).map_err(|why| args.error(&why))?;
     Ok(files
@@ -138,14 +138,14 @@ fn documents(reader: &StoreReader, args: Arguments<'_>, key: &str) -> Result<Vec
         .collect())
 }
 
-/// Those with the port that stands behind the name, if one does.
+/// Filters endpoints by the optional port argument after the service name.
 fn filter_by_port<'a>(
     args: Arguments<'_>,
     endpoints: &'a [ServiceEndpoint],
 ) -> Result<impl Iterator<Item = &'a ServiceEndpoint>, TemplateError> {
     let port = match args.values.get(1) {
         None => None,
-        // Consul's word for what works.
+        // `passing` is Consul's term for healthy, not a port.
         Some(port) if port.as_str() == Some("passing") => None,
         Some(port) => Some(parse_port_filter(&port.to_string()).map_err(|why| args.error(why))?),
     };
@@ -155,7 +155,7 @@ fn filter_by_port<'a>(
     }))
 }
 
-/// A place, as templates see it.
+/// Converts an endpoint to a template record.
 fn endpoint_value(service: &str, endpoint: &ServiceEndpoint, documents: &[Instance]) -> Value {
     let unknown = Instance::default();
     let by_id = |instance: &&Instance| !endpoint.id.is_empty() && instance.id == endpoint.id;

@@ -1,4 +1,4 @@
-//! A template in Go's syntax that says in which line it fails.
+//! A Go-syntax template whose errors include line numbers.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -12,22 +12,22 @@ use super::fields;
 use super::instrument::{Instrumenter, LINE_MARKER_FUNCTION, PIPE_FIRST_FUNCTIONS, piped_function_name};
 use crate::format::blocks;
 
-/// The functions of every template.
+/// Go's built-in template functions.
 const BUILT_IN: [&str; 19] = [
     "and", "call", "eq", "ge", "gt", "html", "index", "js", "le", "len", "lt", "ne", "not", "or", "print",
     "printf", "println", "slice", "urlquery",
 ];
 
-/// A template that was read.
+/// A parsed template.
 pub(super) struct ParsedTemplate {
     template: Template,
     file: String,
-    /// The line of what runs.
+    /// The line currently executing.
     line: Arc<AtomicUsize>,
 }
 
 impl ParsedTemplate {
-    /// Reads a template that may use these functions. The error names file and line.
+    /// Parses a template that may call `functions`. Errors include the file and line.
     pub(super) fn parse(file: &Path, text: &str, mut functions: FuncMap) -> Result<Self, String> {
         let file = file.display().to_string();
         let error_at = |(line, why): (usize, String)| format!("{file} line {line}: {why}");
@@ -74,7 +74,7 @@ impl ParsedTemplate {
         })
     }
 
-    /// The text that it makes now. The error names file and line.
+    /// Renders the template. Errors include the file and line.
     pub(super) fn render(&self) -> Result<String, String> {
         let text = self.template.execute_template_to_string(&self.file, &Value::Nil);
         text.map_err(|error| format_error(&self.file, Some(self.line.load(Ordering::Relaxed)), &error))
@@ -140,7 +140,7 @@ mod tests {
     #[test]
     fn invalid_templates_are_rejected() {
         for (text, expected) in [
-            ("a\n{{end}}\nb", "f line 2: {{end}} is one too many"),
+            ("a\n{{end}}\nb", "f line 2: {{end}} is unexpected"),
             ("{{if true}}\nb", "f line 1: {{if}} has no {{end}}"),
             (
                 "\n{{.Valu}}",

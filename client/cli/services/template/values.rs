@@ -1,4 +1,4 @@
-//! Functions of templates that need no store, with the names and the order of arguments that confd gave them.
+//! Template functions that do not read the store, with confd's names and argument order.
 
 use std::net::{IpAddr, ToSocketAddrs};
 use std::path::Path;
@@ -8,12 +8,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use gotmpl::{FuncMap, TemplateError, Value};
 
-/// Most numbers of a sequence, and most repetitions of whatever a template counts out.
+/// Maximum length of a `seq` result, which also limits counted loops in a template.
 const MAX_SEQUENCE_LEN: i64 = 100_000;
 
 pub(super) type FunctionResult = gotmpl::Result<Value>;
 
-/// Adds the functions.
+/// Registers all store-independent template functions.
 pub(super) fn add(functions: &mut FuncMap) {
     add_string_functions(functions);
     add_list_functions(functions);
@@ -21,7 +21,7 @@ pub(super) fn add(functions: &mut FuncMap) {
     add_environment_functions(functions);
 }
 
-/// Adds one.
+/// Registers one template function.
 pub(super) fn register(
     functions: &mut FuncMap,
     name: &'static str,
@@ -31,7 +31,7 @@ pub(super) fn register(
     functions.insert(name.to_owned(), Arc::new(function));
 }
 
-/// What a function was called with.
+/// The arguments of a template function call.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Arguments<'a> {
     pub(super) name: &'static str,
@@ -48,7 +48,7 @@ impl Arguments<'_> {
         self.values.get(at).ok_or_else(missing)
     }
 
-    /// A text; what is none is written as it would be printed.
+    /// An argument as a string. Other types are formatted as they would be printed.
     pub(super) fn text(&self, at: usize) -> Result<String, TemplateError> {
         self.value(at).map(ToString::to_string)
     }
@@ -81,7 +81,7 @@ pub(super) fn text(text: impl AsRef<str>) -> Value {
     Value::String(text.as_ref().into())
 }
 
-/// The last part of a path, as Go's `path.Base`.
+/// The last path element, like Go's `path.Base`.
 pub(super) fn base(path: &str) -> &str {
     let trimmed = path.trim_end_matches('/');
     match trimmed.rsplit('/').next() {
@@ -91,7 +91,7 @@ pub(super) fn base(path: &str) -> &str {
     }
 }
 
-/// All but the last part of a path, as Go's `path.Dir`.
+/// All but the last path element, like Go's `path.Dir`.
 fn dir(path: &str) -> &str {
     match path.rsplit_once('/') {
         None => ".",
@@ -113,7 +113,7 @@ fn add_string_functions(functions: &mut FuncMap) {
     });
     register(functions, "contains", |args| {
         let (whole, part) = (args.value(0)?, args.value(1)?);
-        // consul-template's order, and its lists, as the tags of a service are.
+        // Also accept lists, such as service tags, and consul-template's argument order.
         Ok(Value::Bool(match (whole, part) {
             (Value::List(list), one) | (one, Value::List(list)) => list_contains(list, one),
             _ => whole.to_string().contains(&part.to_string()),
@@ -138,7 +138,7 @@ fn add_string_functions(functions: &mut FuncMap) {
         } else {
             -1
         };
-        // All of them when the number is negative.
+        // A negative count replaces all occurrences.
         let times = usize::try_from(times).unwrap_or(usize::MAX);
         Ok(text(whole.replacen(&old, &new, times)))
     });
@@ -148,14 +148,14 @@ fn add_string_functions(functions: &mut FuncMap) {
     register(functions, "base64Decode", |args| {
         let bytes = STANDARD.decode(args.text(0)?.trim());
         let bytes = bytes.map_err(|error| args.error(&error.to_string()))?;
-        let decoded = String::from_utf8(bytes).map_err(|_| args.error("what it decodes is no text"))?;
+        let decoded = String::from_utf8(bytes).map_err(|_| args.error("the decoded data is not UTF-8"))?;
         Ok(text(decoded))
     });
     register(functions, "json", json);
     register(functions, "jsonArray", json);
 }
 
-/// A text becomes what it says in JSON, as confd has it; everything else becomes such a text, as docker-gen has it.
+/// Parses a string as JSON, like confd. Encodes any other value as JSON, like docker-gen.
 fn json(args: Arguments<'_>) -> FunctionResult {
     let wrong = |error: &dyn std::fmt::Display| args.error(&error.to_string());
     if let Value::String(document) = args.value(0)? {
@@ -165,7 +165,7 @@ fn json(args: Arguments<'_>) -> FunctionResult {
     Ok(text(crate::format::json(args.values.first()).to_string()))
 }
 
-/// Whether something is in a list, by what would be written.
+/// Whether a list contains a value, compared by string form.
 fn list_contains(list: &[Value], wanted: &Value) -> bool {
     let wanted = wanted.to_string();
     list.iter().any(|value| value.to_string() == wanted)
@@ -224,7 +224,7 @@ fn add_list_functions(functions: &mut FuncMap) {
     register(functions, "map", |args| {
         let pairs = args.values.chunks(2).map(|pair| match pair {
             [name, value] => Ok((name.to_string(), value.clone())),
-            _ => Err(args.error("it needs names and values in turn")),
+            _ => Err(args.error("expected name and value pairs")),
         });
         let pairs: Result<std::collections::BTreeMap<String, Value>, TemplateError> = pairs.collect();
         Ok(pairs?.into())
@@ -237,7 +237,7 @@ fn add_number_functions(functions: &mut FuncMap) {
             let number = with(args.number(0)?, args.number(1)?);
             number
                 .map(Value::Int)
-                .ok_or_else(|| args.error("there is no such number"))
+                .ok_or_else(|| args.error("overflow or division by zero"))
         });
     };
     calculate("add", i64::checked_add);
@@ -281,7 +281,7 @@ fn add_environment_functions(functions: &mut FuncMap) {
     register(functions, "lookupIPV6", |args| addresses(args, IpAddr::is_ipv6));
 }
 
-/// The addresses of a host, sorted: resolvers shuffle them. A name that is not there has none.
+/// Resolves a host name. The result is sorted, since resolvers shuffle it, and empty for an unknown name.
 fn addresses(args: Arguments<'_>, fits: fn(&IpAddr) -> bool) -> FunctionResult {
     let found = (args.text(0)?.as_str(), 0).to_socket_addrs();
     let mut found: Vec<IpAddr> = found.into_iter().flatten().map(|address| address.ip()).collect();
@@ -358,7 +358,7 @@ mod tests {
                 "abbccc",
             ),
             (r#"{{join (lookupIP "127.0.0.1") ","}}"#, "127.0.0.1"),
-            (r#"{{div 1 0}}"#, "f line 1: div: there is no such number"),
+            (r#"{{div 1 0}}"#, "f line 1: div: overflow or division by zero"),
             (
                 "\n{{json \"{\"}}",
                 "f line 2: json: EOF while parsing an object at line 1 column 1",

@@ -1,4 +1,4 @@
-//! What an engine says of a container, if one is there.
+//! Queries the engine, if one is running, about a container.
 
 use std::time::Duration;
 
@@ -11,20 +11,20 @@ use super::explain::MIN_ID_PREFIX_LEN;
 use crate::args::GlobalFlags;
 use crate::docker::containers;
 
-/// Longest wait for an engine: what the store says is told without it.
+/// Timeout for engine requests. After it, only the store's information is reported.
 pub(super) const ENGINE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A container as its engine sees it.
+/// A container's status according to its engine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(super) struct ContainerDiagnosis {
     pub(super) name: String,
-    /// The short id.
+    /// The short container ID.
     pub(super) id: String,
-    /// Why nobody finds it; none if the engine knows of no reason.
+    /// Why the container is not discoverable; `None` if the engine shows no cause.
     pub(super) reason: Option<String>,
 }
 
-/// What the engines say about a name.
+/// The result of looking up a container name on the engines.
 #[derive(Debug, Default)]
 pub(super) enum ContainerLookup {
     /// No engine runs here, or no host has such a container.
@@ -35,7 +35,7 @@ pub(super) enum ContainerLookup {
     Found(ContainerDiagnosis),
 }
 
-/// This host's own container comes first, unless the cluster has placed one.
+/// Looks up a container. The local engine takes precedence, unless the cluster has placed a container with this name.
 pub(super) async fn find_container(global: &GlobalFlags, name: &str, is_placed: bool) -> ContainerLookup {
     let (Ok(own), false) = (containers::client(global), name.is_empty() || name.contains('/')) else {
         return ContainerLookup::Missing;
@@ -50,7 +50,7 @@ pub(super) async fn find_container(global: &GlobalFlags, name: &str, is_placed: 
     let own = (!is_placed || cluster.is_none()).then_some(own);
     for client in own.into_iter().chain(cluster) {
         match timeout(ENGINE_TIMEOUT, client.inspect(name)).await {
-            // A short name such as `db` may also begin the id of an unrelated container.
+            // A short name such as `db` may also be a prefix of an unrelated container's ID.
             Ok(Ok(container)) if is_short_id(&container, name) => {}
             Ok(Ok(container)) => return ContainerLookup::Found(diagnose(&container)),
             Ok(Err(error)) if error.engine_status().is_none_or(|status| status < 500) => {}

@@ -1,4 +1,4 @@
-//! What the store and an engine say of a name, in sentences. Pure.
+//! Turns store and engine data about a name into a readable explanation. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,62 +10,63 @@ use berth_discovery::announce::{
 };
 use berth_discovery::reachability::{Reachability, unreachable_message};
 
-/// Changes that are shown.
+/// Maximum number of recent changes shown.
 const SHOWN_CHANGES: usize = 10;
 
-/// Letters of an id that stand for a container; fewer are more often a name.
+/// Minimum length of a container ID prefix. Shorter strings are more likely names.
 pub(super) const MIN_ID_PREFIX_LEN: usize = 4;
 
-/// What was found out.
+/// The data collected about the queried name.
 #[derive(Debug, Default)]
 pub(super) struct Evidence {
     pub(super) name: String,
-    /// The directory of all services.
+    /// The key prefix of all services.
     pub(super) prefix: String,
-    /// Those that the name may mean.
+    /// The instances that the name may refer to.
     pub(super) instances: Vec<InstanceDocument>,
-    /// Where their addresses lead from here, by id and address; those that lead to them need not be there.
+    /// Reachability of instance addresses from this host, keyed by ID and address. Reachable ones may be omitted.
     pub(super) reachability: BTreeMap<(String, String), Reachability>,
-    /// All keys of the service, and of those that the instances belong to, with their values.
+    /// All keys and values of the named service and of the instances' services.
     pub(super) keys: BTreeMap<String, String>,
-    /// The newest first.
+    /// Recent state changes, newest first.
     pub(super) changes: Vec<Change>,
     /// The container of that name.
     pub(super) container: ContainerLookup,
     /// The names of the cluster's hosts that do not respond.
     pub(super) silent_hosts: Vec<String>,
-    /// RFC 3339.
+    /// The current time, in RFC 3339 format.
     pub(super) now: String,
 }
 
-/// The answer.
+/// The output of `berth why`.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Explanation {
     name: String,
-    /// Whether anything answers under the name.
+    /// Whether any instance is discoverable under the name.
     pub(super) found: bool,
     instances: Vec<Verdict>,
     changes: Vec<Change>,
 }
 
-/// Why one instance is found or not.
+/// Why one instance is or is not discoverable.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
 struct Verdict {
-    /// The container, or a key of which no engine tells more; empty for what concerns the name itself.
+    /// The container name, or a key without an instance document. Empty if the verdict is about the queried
+    /// name itself.
     name: String,
     id: String,
     host: String,
     found: bool,
-    /// Where it answers.
+    /// The instance's registered addresses.
     addresses: Vec<String>,
     state: String,
-    /// RFC 3339; empty when it is not known.
+    /// When the state last changed, in RFC 3339 format; empty if unknown.
     since: String,
-    /// In words; empty for what is found as it should be.
+    /// A readable explanation; empty if there is no problem.
     reason: String,
 }
 
-/// Whether an instance may be meant by a name: that of its service, its own, its id, or one that it could not have.
+/// Whether a name refers to an instance: its service, container name, ID prefix, or a name it could not register under.
 pub(super) fn matches_name(instance: &InstanceDocument, name: &str) -> bool {
     let by_id = name.len() >= MIN_ID_PREFIX_LEN && instance.id.starts_with(name);
     instance.service == name
@@ -74,7 +75,7 @@ pub(super) fn matches_name(instance: &InstanceDocument, name: &str) -> bool {
         || !name.is_empty() && instance.reason.contains(&format!("{name:?}"))
 }
 
-/// Puts the evidence into sentences.
+/// Builds the explanation from the collected evidence.
 pub(super) fn explain(evidence: &Evidence) -> Explanation {
     let mut instances: Vec<Verdict> = evidence
         .instances
@@ -157,7 +158,7 @@ fn instance_verdict(evidence: &Evidence, instance: &InstanceDocument) -> Verdict
     verdict
 }
 
-/// Keys of the service that no instance tells of: of older engines, of other programs, of people.
+/// Verdicts for service keys without an instance document: written by older engines, other programs or by hand.
 fn other_key_verdicts(evidence: &Evidence) -> Vec<Verdict> {
     let directory = format!("{}/{}/", evidence.prefix, evidence.name);
     let instance_addresses: BTreeSet<&str> = evidence
@@ -191,7 +192,7 @@ fn other_key_verdicts(evidence: &Evidence) -> Vec<Verdict> {
         .collect()
 }
 
-/// A container of this name that the store knows nothing of.
+/// The verdict for a container that exists but is not registered in the store.
 fn unregistered_container_verdict(evidence: &Evidence) -> Option<Verdict> {
     let ContainerLookup::Found(container) = &evidence.container else {
         return None;
@@ -216,7 +217,7 @@ fn unregistered_container_verdict(evidence: &Evidence) -> Option<Verdict> {
 }
 
 impl Explanation {
-    /// A line for each instance, then one for each change. Times of the same day are without it.
+    /// Renders one line per instance, then one per change. Today's times omit the date.
     pub(super) fn text(&self, now: &str) -> String {
         let mut text = String::new();
         for verdict in &self.instances {
@@ -274,7 +275,7 @@ impl Verdict {
     }
 }
 
-/// Users write names and reasons: one line stays one line, and nothing steers a terminal.
+/// Escapes control characters, so that user-supplied names and reasons cannot inject newlines or terminal escapes.
 pub(super) fn escaped_line(text: &str) -> String {
     let shown = text.chars().flat_map(|letter| {
         let escaped = letter.is_control().then(|| letter.escape_default());
@@ -284,7 +285,7 @@ pub(super) fn escaped_line(text: &str) -> String {
     shown.chain(['\n']).collect()
 }
 
-/// Hours and minutes of a time today, with the date for any other.
+/// Formats a time as `HH:MM`, with the date unless it is today.
 fn format_time(time: &str, now: &str) -> String {
     match (time.get(..10), time.get(11..16)) {
         (Some(date), Some(clock)) if now.starts_with(date) => clock.to_owned(),

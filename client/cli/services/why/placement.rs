@@ -1,4 +1,4 @@
-//! Why the cluster has put a container on its host, or has refused it.
+//! Explains why the scheduler placed a container on its host, or rejected it.
 
 use berth_wire::cluster::PlacementRow;
 use tokio::time::timeout;
@@ -8,7 +8,7 @@ use super::explain::escaped_line;
 use crate::args::GlobalFlags;
 use crate::docker::containers;
 
-/// None when no engine answers, or its cluster knows no such container.
+/// Fetches a container's placement; `None` if no engine responds or the cluster has no such container.
 pub(super) async fn fetch(global: &GlobalFlags, name: &str) -> Option<PlacementRow> {
     if name.is_empty() || name.contains('/') {
         return None;

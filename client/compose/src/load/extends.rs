@@ -1,4 +1,4 @@
-//! `extends`: a service over another one of its file, or of another file.
+//! `extends`: merges a service onto a base service from the same or another file.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -8,14 +8,14 @@ use crate::error::Result;
 use crate::merge;
 use crate::tree::{Map, Node, Value};
 
-/// Services that extend each other in a row; one more is refused.
+/// Maximum length of an `extends` chain.
 const MAX_EXTENDS_DEPTH: usize = 32;
 
-/// A service in a file; the file that is read first has no name here.
+/// A file and service name in an `extends` chain; `None` is the starting file.
 type Link = (Option<PathBuf>, String);
 
 impl Loader<'_> {
-    /// The services of a file with all that they extend.
+    /// Resolves `extends` for all services of a file.
     pub(super) fn resolve_extends(&mut self, services: &Map, file_vars: &FileVariables) -> Result<Map> {
         let mut all = Map::new();
         for (name, node) in services {
@@ -71,7 +71,7 @@ impl Loader<'_> {
         Ok(base)
     }
 
-    /// Services of another file, whose relative paths begin in its own folder.
+    /// Loads the services of an extended file. Their relative paths resolve against that file's directory.
     fn services_of(
         &mut self,
         file: &Path,
@@ -95,7 +95,7 @@ impl Loader<'_> {
                 "",
             );
         }
-        // Its services are none of the project.
+        // The extended file's services are not part of the project.
         self.legacy_services = legacy_services;
         let services = top.remove("services").map(|node| node.value);
         let services = match services {

@@ -1,4 +1,4 @@
-//! `include`: whole projects beside the services of a file, each with its own folder and variables.
+//! `include`: adds other Compose projects to a file, each with its own directory and variables.
 
 use std::path::{Path, PathBuf};
 
@@ -8,10 +8,10 @@ use crate::fields::Fields;
 use crate::paths::PathResolver;
 use crate::tree::{Map, Node, Value};
 
-/// Files that include each other in a row; one more is refused.
+/// Maximum `include` nesting depth.
 const MAX_INCLUDE_DEPTH: usize = 16;
 
-/// What an included project may bring.
+/// The top-level sections imported from an included project.
 const INCLUDED_SECTIONS: [&str; 5] = ["services", "networks", "volumes", "configs", "secrets"];
 
 impl Loader<'_> {
@@ -27,7 +27,7 @@ impl Loader<'_> {
             Value::List(items) => items,
             Value::Null => Vec::new(),
             Value::Text { .. } | Value::Map(_) => {
-                return Err(node.location.error("include: a list of files belongs there"));
+                return Err(node.location.error("include: expected a list of files"));
             }
         };
         let base = PathResolver {
@@ -61,7 +61,7 @@ impl Loader<'_> {
         let directory = fields.text("project_directory")?.map(|text| base.path(&text));
         fields.finish();
         let Some(first) = files.first().cloned() else {
-            return Err(location.error("include: the path of a file belongs there"));
+            return Err(location.error("include: expected a file path"));
         };
         if include_stack.contains(&first) {
             let first = self.display_path(&first);

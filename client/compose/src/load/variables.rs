@@ -1,4 +1,4 @@
-//! What files get for their variables: the environment first, then the files of variables.
+//! Variables for interpolation: the process environment first, then env files.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,7 +10,7 @@ use crate::error::{Result, SourceLocation};
 use crate::fields::parse_bool;
 use crate::paths::clean_path;
 
-/// Variables of files; those of the environment count before them.
+/// Variables from env files. The process environment takes precedence.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct FileVariables(BTreeMap<String, String>);
 
@@ -25,8 +25,7 @@ impl FileVariables {
 }
 
 impl Loader<'_> {
-    /// What is known, and where that says nothing the variables of these files, or of the `.env` in the folder, which need not
-    /// be there.
+    /// Loads the given env files, or the directory's optional `.env`. Variables in `inherited` take precedence.
     pub(super) fn variables(
         &self,
         directory: &Path,
@@ -45,7 +44,7 @@ impl Loader<'_> {
             let text = match self.environment.read(file) {
                 Ok(text) => text,
                 Err(error) if !needed && error.kind() == io::ErrorKind::NotFound => continue,
-                // Some projects keep a folder of that name.
+                // Some projects have a directory named `.env`.
                 Err(error) if !needed && error.kind() == io::ErrorKind::IsADirectory => continue,
                 Err(error) => {
                     let location = SourceLocation { file: name, line: 0 };
@@ -59,7 +58,7 @@ impl Loader<'_> {
         Ok(FileVariables(found))
     }
 
-    /// The files that `COMPOSE_ENV_FILES` names, where no flag does.
+    /// The files listed in `COMPOSE_ENV_FILES`, used when no `--env-file` is given.
     pub(super) fn env_files(&self, current: &Path) -> Vec<PathBuf> {
         let files = self.environment.variable("COMPOSE_ENV_FILES").unwrap_or_default();
         let files = files.split(',').map(str::trim).filter(|file| !file.is_empty());

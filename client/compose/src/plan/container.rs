@@ -1,4 +1,4 @@
-//! The containers of one service in a plan of `up`.
+//! Plans `compose up` for the containers of one service.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use crate::names::HOST;
 use crate::service::{ContainerRef, Service};
 
 impl UpPlanner<'_> {
-    /// Brings the containers of a service to their number and state.
+    /// Reconciles a service's containers with the desired replica count and state.
     pub(super) fn service(&mut self, service: &Service) {
         let existing = self.existing.of_service(&service.name);
         let scale = usize::try_from(service.scale).unwrap_or(usize::MAX);
@@ -39,7 +39,7 @@ impl UpPlanner<'_> {
             .collect();
         let taken: BTreeSet<u32> = existing.iter().map(|container| number_of(container)).collect();
         let free = (1..).filter(|number| !taken.contains(number)).take(scale - kept);
-        // Others find the containers by these names.
+        // Dependent services refer to the containers by these names.
         let mut names: Vec<String> = Vec::new();
         for container in existing {
             names.push(if old.contains(container.id.as_str()) {
@@ -59,7 +59,7 @@ impl UpPlanner<'_> {
         } else {
             self.dependency_steps(service)
         };
-        // One more beside those that are there changes nothing for others.
+        // Scaling up an existing service does not affect its dependents.
         if !old.is_empty() || (existing.is_empty() && !free.is_empty()) {
             self.recreated.insert(service.name.clone());
         }
@@ -75,20 +75,20 @@ impl UpPlanner<'_> {
         }
     }
 
-    /// Whether it has the place, the volumes or the address of a container that is new.
+    /// Whether a service shares namespaces, volumes or links with a newly created container.
     fn shares_with_recreated(&self, service: &Service) -> bool {
         let namespaces = service.shares.namespaces.iter().flatten();
         let volumes = service.shares.volumes.iter().map(|(other, _)| other);
         let links = service.shares.links.iter().map(|(other, _)| other);
-        // In a network of the project links follow names.
+        // On a project network, links resolve by name and survive recreation.
         let links = links.filter(|_| service.networks.is_empty());
         let mut others = namespaces.chain(volumes).chain(links);
         others.any(|other| matches!(other, ContainerRef::Service(name) if self.recreated.contains(name)))
     }
 
-    /// Whether an earlier `up` has replaced the container whose namespace it has joined.
+    /// Whether this container joined the namespace of a container that an earlier `up` has since replaced.
     fn has_old_namespace(&self, service: &Service, container: &ContainerSummary) -> bool {
-        // During a move a cluster lists them on two hosts, or without a time.
+        // During a move, the cluster may list the two containers on different hosts or without a creation time.
         let is_newer = |owner: &&ContainerSummary| {
             owner.labels.get(HOST) == container.labels.get(HOST)
                 && (1..owner.created).contains(&container.created)
@@ -98,12 +98,14 @@ impl UpPlanner<'_> {
         })
     }
 
-    /// Removes the successor that an interrupted `up` has left. It may lack files, and it shares the container's volumes.
+    /// Removes a replacement container left by an interrupted `up`. It may be missing files, and it shares
+    /// the old container's volumes.
     fn discard_successor(&mut self, container: &ContainerSummary) -> Option<usize> {
         let successor = self.existing.successor_of(container)?;
         let call = Call::Remove {
             container: successor.id.clone(),
-            // Its own anonymous volumes were never used. Those that it has taken over have names, and stay.
+            // The replacement's own anonymous volumes were never used. Inherited ones are mounted by name, so
+            // they are kept.
             volumes: successor.state == "created",
         };
         Some(
@@ -172,7 +174,7 @@ impl UpPlanner<'_> {
         self.start(service, &name, step, dependencies);
     }
 
-    /// A new container in the place of an old one, which goes when the new one could be made.
+    /// Recreates a container. The old one is removed only after the new one has been created.
     fn recreate(&mut self, service: &Service, old: &ContainerSummary, dependencies: &[usize]) {
         let number = number_of(old).max(1);
         let name = self.project.container_name(service, number);
@@ -202,7 +204,7 @@ impl UpPlanner<'_> {
         self.start(service, &name, renamed, dependencies);
     }
 
-    /// The volumes of the services in `volumes_from`. They come that way again, with their modes.
+    /// The volumes inherited through `volumes_from`. The new container inherits them the same way, with their modes.
     fn inherited_volumes(&self, service: &Service) -> BTreeSet<&str> {
         let mut names = BTreeSet::new();
         for (other, _) in &service.shares.volumes {
@@ -238,7 +240,7 @@ impl UpPlanner<'_> {
             })
     }
 
-    /// Makes a container and puts its files into it; gives the last step.
+    /// Adds steps to create a container and upload its files. Returns the last step's index.
     fn add_create_steps(
         &mut self,
         service: &Service,
@@ -253,7 +255,7 @@ impl UpPlanner<'_> {
             .chain(volumes)
             .filter_map(|key| self.resource_steps.get(&key).copied())
             .collect();
-        // Whose place, volumes or address it has must be there.
+        // Containers that it shares namespaces, volumes or links with must be created first.
         let namespaces = service.shares.namespaces.iter().flatten();
         let others = service
             .shares
@@ -296,12 +298,12 @@ impl UpPlanner<'_> {
     }
 }
 
-/// Whether the `up` that created a successor may have ended before it copied the files in.
+/// Whether the `up` that created a replacement container may have been interrupted before uploading its files.
 fn may_lack_files(service: &Service, container: &ContainerSummary) -> bool {
     !service.uploads.is_empty() && container.state == "created" && interim_name(container).is_some()
 }
 
-/// Volumes without a name go over to the new container: what is in them would be lost otherwise.
+/// Carries anonymous volumes over to the new container, so that their data is not lost.
 fn reuse_anonymous_volumes(request: &mut CreateRequest, old: &ContainerSummary, inherited: &BTreeSet<&str>) {
     for mount in request.host_config.mounts.iter_mut().flatten() {
         let target = mount.target.trim_end_matches('/');
@@ -339,7 +341,7 @@ fn reuse_anonymous_volumes(request: &mut CreateRequest, old: &ContainerSummary, 
     }
 }
 
-/// The engine's own names are 64 hexadecimal digits.
+/// The engine names anonymous volumes with 64 hex digits.
 fn is_anonymous(name: &str) -> bool {
     name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }

@@ -1,4 +1,4 @@
-//! What the engine has of a project, found by labels.
+//! A project's existing resources in the engine, identified by labels.
 
 use std::collections::BTreeMap;
 
@@ -6,19 +6,19 @@ use berth_wire::docker::{ContainerSummary, NetworkResource, VolumeResource};
 
 use crate::names;
 
-/// Letters of an id that begin the name of a container until the old one is gone.
+/// Length of the ID prefix in a replacement container's temporary name.
 pub(crate) const SHORT_ID_LEN: usize = 12;
 
-/// What is there already.
+/// The resources that currently exist in the engine.
 #[derive(Debug, Clone, Default)]
 pub struct ExistingResources {
-    /// Containers of the project, whether they run or not.
+    /// The project's containers, running or not.
     pub containers: Vec<ContainerSummary>,
     /// All networks.
     pub networks: Vec<NetworkResource>,
     /// All volumes.
     pub volumes: Vec<VolumeResource>,
-    /// The ids of images, by the names that services have for them.
+    /// Image IDs, keyed by the image names that services use.
     pub images: BTreeMap<String, String>,
 }
 
@@ -28,7 +28,7 @@ pub fn service_of(container: &ContainerSummary) -> &str {
     container.labels.get(names::SERVICE).map_or("", String::as_str)
 }
 
-/// Which one of its service a container is.
+/// A container's replica number.
 #[must_use]
 pub fn number_of(container: &ContainerSummary) -> u32 {
     container
@@ -38,23 +38,23 @@ pub fn number_of(container: &ContainerSummary) -> u32 {
         .unwrap_or_default()
 }
 
-/// The name of a container without the slash that documents write in front.
+/// A container's name without the API's leading slash.
 pub(crate) fn name_of(container: &ContainerSummary) -> &str {
     let own = container.names.iter().find(|name| name.matches('/').count() == 1);
     own.or(container.names.first())
         .map_or(container.id.as_str(), |name| name.trim_start_matches('/'))
 }
 
-/// The short id of its predecessor and its final name, if a container has the name that `up` gives it first.
+/// Parses a replacement container's temporary name into its predecessor's short ID and its final name.
 pub(crate) fn interim_name(container: &ContainerSummary) -> Option<(&str, &str)> {
     let is_id = |text: &str| text.len() == SHORT_ID_LEN && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-    // docker-compose renames the old one instead, with its own id.
+    // docker-compose instead renames the old container, prefixing its own ID.
     name_of(container)
         .split_once('_')
         .filter(|(id, _)| is_id(id) && !container.id.starts_with(id))
 }
 
-/// Whether `up` has created `new` to replace `old`, and was interrupted before it removed that.
+/// Whether `up` created `new` to replace `old` and was interrupted before removing `old`.
 fn is_successor(new: &ContainerSummary, old: &ContainerSummary) -> bool {
     (new.state == "created" || is_unknown(new))
         && interim_name(new).is_some_and(|(id, _)| old.id.starts_with(id))
@@ -69,14 +69,14 @@ pub(crate) fn is_running(container: &ContainerSummary) -> bool {
     ["running", "restarting", "paused"].contains(&container.state.as_str())
 }
 
-/// Whether a container is on a host of a cluster that does not respond. It may be in any state.
+/// Whether a container's state is unknown because its cluster host does not respond.
 #[must_use]
 pub fn is_unknown(container: &ContainerSummary) -> bool {
     container.state == "unknown"
 }
 
 impl ExistingResources {
-    /// Two hosts of a cluster that each have the same replica: they run projects of their own under one name.
+    /// Finds two cluster hosts with the same replica, which means that they run separate projects under the same name.
     pub(crate) fn hosts_with_duplicate_replica(&self) -> Option<[&str; 2]> {
         let mut hosts = BTreeMap::new();
         self.containers
@@ -95,12 +95,12 @@ impl ExistingResources {
         self.containers.iter().find(|new| is_successor(new, old))
     }
 
-    /// Whether a container must not start, since the one that it was to replace is still there.
+    /// Whether a replacement container must not start because its predecessor still exists.
     pub(crate) fn is_abandoned(&self, new: &ContainerSummary) -> bool {
         self.containers.iter().any(|old| is_successor(new, old))
     }
 
-    /// The containers of a service by their numbers, without those of `run` and abandoned ones.
+    /// A service's containers sorted by replica number, excluding one-off and abandoned ones.
     pub(crate) fn of_service(&self, service: &str) -> Vec<&ContainerSummary> {
         let own = |container: &&ContainerSummary| {
             service_of(container) == service && !is_one_off(container) && !self.is_abandoned(container)

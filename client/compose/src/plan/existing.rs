@@ -1,4 +1,5 @@
-//! Plans for what is there already. The files are not needed for them: labels say what belongs together and what needs what.
+//! Plans for commands on existing containers. They work without Compose files, since labels record services
+//! and dependencies.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,22 +10,22 @@ use super::{Call, ExistingResources, Plan};
 use crate::names;
 use crate::project::Project;
 
-/// What is done to containers.
+/// An action on existing containers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ContainerAction {
-    /// Those that need others start after them.
+    /// Start, dependencies first.
     Start,
-    /// Those that are needed stop last.
+    /// Stop, dependencies last.
     Stop,
-    /// As the start.
+    /// Restart, dependencies first.
     Restart,
-    /// All at once.
+    /// Kill all containers concurrently.
     Kill,
-    /// Those that do not run go, with volumes that have no name if `volumes` says so.
+    /// Remove stopped containers.
     Remove {
-        /// With their volumes.
+        /// Also remove their anonymous volumes.
         volumes: bool,
-        /// Those that run are stopped first.
+        /// Stop running containers first.
         stop: bool,
     },
 }
@@ -32,26 +33,26 @@ pub enum ContainerAction {
 /// Images that `down` removes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ImageRemoval {
-    /// All that services use.
+    /// All images used by the services.
     All,
-    /// Those that were built and have no name of their own in the files.
+    /// Only built images that have no custom `image` name.
     Local,
 }
 
-/// What `down` is to do.
+/// Options for `compose down`.
 #[derive(Debug, Clone, Default)]
 pub struct DownOptions {
-    /// Only these services; all when none is named.
+    /// The services to remove; empty means all.
     pub services: Vec<String>,
-    /// Volumes go, too.
+    /// Also remove volumes.
     pub volumes: bool,
-    /// Images go, too.
+    /// Also remove images.
     pub images: Option<ImageRemoval>,
-    /// Containers of services that are in no file go, too.
+    /// Also remove containers of services not defined in the Compose files.
     pub remove_orphans: bool,
 }
 
-/// Who needs whom, by the labels of containers and, where those say nothing, by the files.
+/// The service dependency graph, from container labels and the Compose files.
 pub(super) fn dependencies(
     state: &ExistingResources,
     project: Option<&Project>,
@@ -72,7 +73,7 @@ pub(super) fn dependencies(
     all
 }
 
-/// Services so that each is behind those that it needs; what needs itself in a circle comes last.
+/// Sorts services topologically, dependencies first. Services in a cycle come last.
 fn ordered(services: BTreeSet<String>, dependencies: &BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
     let mut left = services;
     let mut all = Vec::new();
@@ -95,7 +96,7 @@ fn ordered(services: BTreeSet<String>, dependencies: &BTreeMap<String, BTreeSet<
 }
 
 impl Plan {
-    /// Does the same to the containers of these services, or to all.
+    /// Plans an action for the containers of the given services, or of all if none is given.
     #[must_use]
     pub fn on_existing(
         state: &ExistingResources,
@@ -118,7 +119,7 @@ impl Plan {
         plan
     }
 
-    /// Steps for containers in the order of their services; gives the last step of each.
+    /// Adds steps for containers in dependency order. Returns each container's last step.
     pub(super) fn add_ordered_steps(
         &mut self,
         containers: &[&ContainerSummary],
@@ -163,7 +164,7 @@ impl Plan {
         last
     }
 
-    /// The step that others wait for, and the last one.
+    /// Adds the steps for one container. Returns the step that other containers wait for, and the last step.
     fn add_container_steps(
         &mut self,
         container: &ContainerSummary,
@@ -201,7 +202,7 @@ impl Plan {
         (Some(step), Some(step))
     }
 
-    /// Removes what `up` made: containers, then networks, and volumes and images if they are meant.
+    /// Plans `compose down`: removes containers, then networks, and optionally volumes and images.
     #[must_use]
     pub fn down(
         state: &ExistingResources,
@@ -304,7 +305,7 @@ impl Plan {
                 Call::RemoveImage(image),
                 removed.to_vec(),
             );
-            // Others may use it.
+            // The image may still be used by other containers.
             if let Some(step) = self.steps.get_mut(step) {
                 step.optional = true;
             }

@@ -1,4 +1,4 @@
-//! `run`: one container of a service, for one command.
+//! `compose run`: a one-off container of a service.
 
 use std::collections::BTreeMap;
 
@@ -11,52 +11,52 @@ use crate::error::{ComposeError, Result};
 use crate::names;
 use crate::project::Project;
 
-/// What is different from the containers of the service.
+/// Options for a one-off container, which override the service's configuration.
 #[derive(Debug, Clone, Default)]
 pub struct OneOff {
-    /// The service.
+    /// The service name.
     pub service: String,
-    /// What tells it from others; letters and digits.
+    /// A unique alphanumeric suffix for the container.
     pub slug: String,
-    /// Its name, in the place of one made of project, service and slug.
+    /// The container name. By default it is built from the project, service and slug.
     pub name: Option<String>,
-    /// The command, in the place of the service's.
+    /// Overrides the service's command.
     pub command: Vec<String>,
-    /// The program before it.
+    /// Overrides the service's entrypoint.
     pub entrypoint: Option<Vec<String>>,
-    /// Variables that are set or replaced.
+    /// Environment variables to set or override.
     pub env: Vec<String>,
-    /// Labels that are added.
+    /// Additional labels.
     pub labels: BTreeMap<String, String>,
-    /// Mounts that are added.
+    /// Additional mounts.
     pub volumes: Vec<String>,
-    /// Ports that are published; those of the service are not, as it may have them.
+    /// Ports to publish. The service's own ports are skipped by default, since they may be in use.
     pub publish: Vec<String>,
-    /// Those of the service are published, too.
+    /// Also publish the service's ports.
     pub service_ports: bool,
-    /// It is called as its service in the networks.
+    /// Use the service's network aliases.
     pub aliases: bool,
-    /// The user.
+    /// The user to run as.
     pub user: Option<String>,
-    /// The folder.
+    /// The working directory.
     pub workdir: Option<String>,
-    /// Rights that are added.
+    /// Capabilities to add.
     pub cap_add: Vec<String>,
-    /// Rights that are taken.
+    /// Capabilities to drop.
     pub cap_drop: Vec<String>,
-    /// With a terminal.
+    /// Allocate a TTY.
     pub tty: bool,
-    /// With an input.
+    /// Keep stdin open.
     pub interactive: bool,
-    /// The engine removes it at its end.
+    /// Remove the container when it exits.
     pub remove: bool,
 }
 
 impl Project {
-    /// The name and the request of such a container.
+    /// Builds the name and create request of a one-off container.
     ///
     /// # Errors
-    /// A service that is in no file, or a port that is none.
+    /// Fails on an unknown service or an invalid port.
     pub fn one_off(&self, state: &ExistingResources, options: OneOff) -> Result<(String, CreateRequest)> {
         self.check_names(std::slice::from_ref(&options.service))?;
         let Some(service) = self.services.get(&options.service) else {
@@ -105,7 +105,7 @@ fn change_config(request: &mut CreateRequest, options: &OneOff) {
     }
     if let Some(entrypoint) = &options.entrypoint {
         config.entrypoint = Some(Words(entrypoint.clone()));
-        // The service's command is for the service's program.
+        // Overriding the entrypoint also discards the service's command.
         config.cmd = Some(Words(options.command.clone())).filter(|args| !args.0.is_empty());
     }
     let name = |line: &str| line.split('=').next().unwrap_or_default().to_owned();
@@ -124,7 +124,7 @@ fn change_config(request: &mut CreateRequest, options: &OneOff) {
     config.attach_stdin = options.interactive;
     config.attach_stdout = true;
     config.attach_stderr = true;
-    // It is no instance of the service.
+    // A one-off container is not a service instance, so drop the service's health check.
     config.healthcheck = None;
 }
 

@@ -1,4 +1,4 @@
-//! `up`: what is missing is made, what has changed is made anew, and all starts in its order.
+//! Plans `compose up`: creates missing resources, recreates changed containers and starts them in dependency order.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,68 +12,68 @@ use crate::names;
 use crate::project::Project;
 use crate::service::{Condition, Service};
 
-/// Which containers are made anew.
+/// Which containers `up` recreates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Recreate {
-    /// Those whose service or image has changed.
+    /// Containers whose service configuration or image has changed.
     #[default]
     Changed,
-    /// All of the named services.
+    /// All containers of the named services.
     Always,
-    /// None.
+    /// Never recreate containers.
     Never,
 }
 
-/// What `up` is to do.
+/// Options for `compose up`.
 #[derive(Debug, Clone, Default)]
 pub struct UpOptions {
-    /// These services and those that they need; all when none is named.
+    /// The services to bring up, with their dependencies; empty means all.
     pub services: Vec<String>,
-    /// Without those that they need.
+    /// Skip dependencies.
     pub no_deps: bool,
-    /// Which containers are made anew.
+    /// Which containers to recreate.
     pub recreate: Recreate,
-    /// `recreate` is for those that they need, too.
+    /// Apply `recreate` to dependencies too.
     pub recreate_dependencies: bool,
-    /// New containers have new volumes where those have no name.
+    /// Give recreated containers new anonymous volumes.
     pub new_volumes: bool,
-    /// How many containers services have, in the place of what the files say.
+    /// Replica counts that override those in the Compose files.
     pub scale: BTreeMap<String, u32>,
-    /// Containers of services that are in no file any more are removed.
+    /// Remove containers of services that are no longer in the Compose files.
     pub remove_orphans: bool,
-    /// Nothing is started.
+    /// Create containers without starting them.
     pub no_start: bool,
-    /// It ends when all run, and are healthy if they can be.
+    /// Wait until all containers are running, and healthy if they have a health check.
     pub wait: bool,
 }
 
-/// A plan that is being made.
+/// Builds the plan for `compose up`.
 pub(super) struct UpPlanner<'a> {
     pub(super) project: &'a Project,
     pub(super) existing: &'a ExistingResources,
     pub(super) options: &'a UpOptions,
     pub(super) plan: Plan,
-    /// The steps that make networks and volumes, by kind and key.
+    /// Indexes of the steps that create networks and volumes, by kind and key.
     pub(super) resource_steps: BTreeMap<(&'static str, String), usize>,
-    /// The last steps that make containers, by service.
+    /// Indexes of the steps that complete container creation, by service.
     pub(super) created: BTreeMap<String, Vec<usize>>,
-    /// The steps that start them, by service.
+    /// Indexes of the steps that start containers, by service.
     pub(super) started: BTreeMap<String, Vec<usize>>,
-    /// The names of containers when all is done, by service.
+    /// Final container names, by service.
     pub(super) names: BTreeMap<String, Vec<String>>,
-    /// Services whose containers are new.
+    /// Services whose containers are newly created or recreated.
     pub(super) recreated: BTreeSet<String>,
-    /// A container that is to be recreated with anonymous volumes that nobody can list.
+    /// A container to recreate whose anonymous volumes cannot be listed, because its host does not respond.
     pub(super) on_unresponsive_host: Option<String>,
-    /// The steps that wait for services.
+    /// Indexes of the wait steps, by service and condition.
     awaited: BTreeMap<(String, &'static str), Vec<usize>>,
 }
 
 impl Project {
-    /// The plan that makes the project as its files have it.
+    /// Plans the steps that bring the engine in line with the Compose files.
     ///
     /// # Errors
-    /// A service that is in no file, or something external that is not there.
+    /// Fails on an unknown service, or a missing external network or volume.
     pub fn up(&self, existing: &ExistingResources, options: &UpOptions) -> Result<Plan> {
         if let Some([one, other]) = existing.hosts_with_duplicate_replica() {
             return Err(ComposeError::Usage(format!(
@@ -95,7 +95,7 @@ impl Project {
         if let Some(name) = &planner.on_unresponsive_host {
             return Err(ComposeError::Usage(format!(
                 "{name} is on a host that does not respond, and may have anonymous volumes there: wait for that host, or \
-                 remove the container with rm -f to go on without them"
+                 remove the container with rm -f to continue without them"
             )));
         }
         if options.wait {
@@ -106,10 +106,10 @@ impl Project {
         Ok(planner.plan)
     }
 
-    /// The plan that makes the networks and volumes of a service alone, for a container of `run`.
+    /// Plans only a service's networks and volumes, for `compose run`.
     ///
     /// # Errors
-    /// As [`Self::up`].
+    /// Same as [`Self::up`].
     pub fn plan_networks_and_volumes(&self, existing: &ExistingResources, service: &str) -> Result<Plan> {
         let options = UpOptions::default();
         let mut planner = UpPlanner::new(self, existing, &options);
@@ -214,7 +214,7 @@ impl UpPlanner<'_> {
         Ok(())
     }
 
-    /// Containers of services that are in no file.
+    /// Removes or warns about orphans: containers of services not in the Compose files.
     fn orphans(&mut self) {
         let is_known = |name: &str| {
             self.project.services.contains_key(name) || self.project.disabled_services.contains(name)
@@ -239,7 +239,7 @@ impl UpPlanner<'_> {
         }
     }
 
-    /// Stops and removes a container; gives the last step.
+    /// Adds steps to stop and remove a container. Returns the last step's index.
     pub(super) fn remove(&mut self, container: &ContainerSummary, volumes: bool, after: Vec<usize>) -> usize {
         let subject = format!("Container {}", name_of(container));
         let mut after = after;
@@ -256,7 +256,7 @@ impl UpPlanner<'_> {
         self.plan.add(subject, call, after)
     }
 
-    /// Whether containers of a service must be made anew whatever has changed.
+    /// Whether a service's containers must be recreated even if unchanged.
     pub(super) fn is_forced(&self, service: &Service) -> bool {
         let named = &self.options.services;
         let is_selected =
@@ -264,7 +264,7 @@ impl UpPlanner<'_> {
         self.options.recreate == Recreate::Always && is_selected
     }
 
-    /// The steps after which a service may start.
+    /// The steps that must complete before a service may start.
     pub(super) fn dependency_steps(&mut self, service: &Service) -> Vec<usize> {
         let mut after = Vec::new();
         for (name, dependency) in &service.depends_on {
@@ -287,7 +287,7 @@ impl UpPlanner<'_> {
         after
     }
 
-    /// Steps that wait for the containers of a service; each is waited for once.
+    /// Adds steps that wait for a service's containers, once per service and condition.
     fn wait_for(&mut self, name: &str, condition: Condition) -> Vec<usize> {
         let key = (name.to_owned(), condition.name());
         if let Some(steps) = self.awaited.get(&key) {
@@ -309,7 +309,7 @@ impl UpPlanner<'_> {
         steps
     }
 
-    /// Whether a container is not what its service has become.
+    /// Whether a container's config hash or image differs from its service's current one.
     pub(super) fn has_changed(&self, service: &Service, container: &ContainerSummary, hash: &str) -> bool {
         let label = |name| ExistingResources::label(container, name);
         let image = self.existing.images.get(&service.image);

@@ -1,4 +1,4 @@
-//! `build`: from which folder the image of a service is made, and how.
+//! A service's `build` section: the build context and options.
 
 use std::collections::BTreeMap;
 
@@ -10,66 +10,66 @@ use crate::tree::Node;
 /// How an image is built.
 #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize)]
 pub struct Build {
-    /// The folder, as a whole path.
+    /// The absolute path of the build context.
     pub context: String,
-    /// The Dockerfile, from the folder; the usual one unless given.
+    /// The Dockerfile's path relative to the context; defaults to `Dockerfile`.
     pub dockerfile: Option<String>,
-    /// The text of a Dockerfile, in the place of a file.
+    /// Inline Dockerfile content, used instead of a file.
     pub inline: Option<String>,
     /// Values of `ARG`.
     pub arguments: BTreeMap<String, String>,
     /// Labels of the image.
     pub labels: BTreeMap<String, String>,
-    /// The stage that is wanted.
+    /// The target build stage.
     pub target: Option<String>,
-    /// The network of the commands.
+    /// The network mode of `RUN` instructions.
     pub network: Option<String>,
-    /// Hosts that they know, `NAME:IP`.
+    /// Extra `/etc/hosts` entries for the build, as `NAME:IP`.
     pub hosts: Vec<String>,
-    /// Further names of the image.
+    /// Additional image tags.
     pub tags: Vec<String>,
-    /// Every step is done anew.
+    /// Do not use the build cache.
     pub no_cache: bool,
-    /// Registries are asked for images that are here.
+    /// Pull base images even if present locally.
     pub pull: bool,
-    /// For which platform.
+    /// The target platform.
     pub platform: Option<String>,
-    /// What `RUN --mount=type=secret` finds.
+    /// Secrets available to `RUN --mount=type=secret`.
     pub secrets: Vec<BuildSecret>,
-    /// Further folders and images by name: a whole path, `docker-image://IMAGE` or `service:NAME`.
+    /// Additional named build contexts: an absolute path, `docker-image://IMAGE` or `service:NAME`.
     pub contexts: BTreeMap<String, String>,
 }
 
-/// A text that a build may read and no layer keeps.
+/// A secret that is available during a build but not stored in any layer.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 pub struct BuildSecret {
-    /// Its name in the Dockerfile.
+    /// The secret's ID in the Dockerfile.
     pub id: String,
-    /// What is in it.
+    /// The secret's content.
     pub text: BuildSecretSource,
 }
 
-/// Where the text of such a secret comes from.
+/// The source of a build secret.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 pub enum BuildSecretSource {
-    /// A file, by its whole path.
+    /// The absolute path of a file.
     File(String),
-    /// The text itself, out of a variable or the compose file.
+    /// The value itself, from an environment variable or the Compose file.
     Here(String),
 }
 
-/// What begins a context that is the image of another service.
+/// Prefix of a build context that refers to another service's image.
 pub const SERVICE_CONTEXT_PREFIX: &str = "service:";
 
-/// Keys that mean something and are not served.
+/// Valid `build` keys that Berth does not support, with descriptions.
 const UNSUPPORTED_KEYS: [(&str, &str); 7] = [
     ("ssh", "keys of ssh (ssh)"),
-    ("privileged", "commands with all rights (privileged)"),
+    ("privileged", "privileged builds (privileged)"),
     ("entitlements", "rights of commands (entitlements)"),
     ("shm_size", "a size of /dev/shm (shm_size)"),
-    ("ulimits", "limits of commands (ulimits)"),
-    ("isolation", "isolation of Windows (isolation)"),
-    ("sbom", "lists of contents (sbom)"),
+    ("ulimits", "resource limits (ulimits)"),
+    ("isolation", "Windows isolation (isolation)"),
+    ("sbom", "SBOM attestations (sbom)"),
 ];
 
 impl Build {
@@ -78,7 +78,7 @@ impl Build {
             return Ok(None);
         };
         fields.reject_unsupported(&UNSUPPORTED_KEYS)?;
-        // They only make a build faster where it has no cache.
+        // Safe to ignore: the cache keys only speed up a build with a cold cache.
         for cache in ["cache_from", "cache_to", "provenance"] {
             fields.take(cache);
         }
@@ -97,7 +97,7 @@ impl Build {
                 .unwrap_or_else(|| context.directory.to_string_lossy().into_owned()),
             dockerfile: fields.text("dockerfile")?,
             inline: fields.text("dockerfile_inline")?,
-            // A name alone has the value that it has here.
+            // A build argument without a value takes it from the environment.
             arguments: arguments
                 .filter_map(|(name, value)| Some((value.or_else(|| lookup(&name))?, name)))
                 .map(|(value, name)| (name, value))

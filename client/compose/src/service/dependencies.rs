@@ -1,4 +1,4 @@
-//! What a service needs of others: an order of starting, names, volumes, or the place of another container.
+//! A service's dependencies on others: start order, links, `volumes_from` and shared namespaces.
 
 use std::collections::BTreeMap;
 
@@ -8,30 +8,30 @@ use crate::error::{Result, SourceLocation};
 use crate::fields::Fields;
 use crate::project::Context;
 
-/// What must have happened to a service.
+/// The state that a dependency must reach (`depends_on.condition`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Condition {
-    /// Its containers were started.
+    /// The dependency's containers have started.
     Started,
-    /// Their health checks succeed.
+    /// The dependency's containers are healthy.
     Healthy,
-    /// They have ended, and well.
+    /// The dependency's containers have exited with code 0.
     Completed,
 }
 
-/// How a service needs another.
+/// A `depends_on` entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Dependency {
-    /// What must have happened to that one.
+    /// The state that the dependency must reach.
     pub condition: Condition,
-    /// Whether this one is started anew when that one is.
+    /// Restart this service when the dependency is recreated.
     pub restart: bool,
-    /// Without it nothing starts; else it is only waited for where it belongs to the project.
+    /// Whether a missing dependency is an error. An optional one is waited for only if it is in the project.
     pub required: bool,
 }
 
 impl Condition {
-    /// As files and labels write it.
+    /// The condition's name in Compose files and labels.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -76,21 +76,21 @@ pub(super) fn read(fields: &mut Fields<'_>) -> Result<BTreeMap<String, Dependenc
         .collect()
 }
 
-/// Another container: the first one of a service, or one that the project did not make.
+/// A reference to another container: a service's first replica, or a container outside the project.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ContainerRef {
     Service(String),
     Container(String),
 }
 
-/// What its containers share with others.
+/// Namespaces, volumes and links that a service shares with other containers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct SharedResources {
-    /// The network, processes or memory of another, in this order.
+    /// The containers whose network, PID and IPC namespaces are joined, in that order.
     pub(crate) namespaces: [Option<ContainerRef>; 3],
-    /// Whose volumes it has, and whether only to read.
+    /// `volumes_from` sources, each with its `ro` or `rw` mode.
     pub(crate) volumes: Vec<(ContainerRef, String)>,
-    /// Others by names of its own.
+    /// Linked containers, each with its alias.
     pub(crate) links: Vec<(ContainerRef, String)>,
 }
 
@@ -117,7 +117,7 @@ impl SharedResources {
                     &location,
                     context,
                 )?),
-                // Early files name a service that way, too.
+                // Legacy files also use `container:` for service names.
                 Some(("container", name)) if context.services.contains(name) => {
                     Some(ContainerRef::Service(name.to_owned()))
                 }
@@ -127,7 +127,7 @@ impl SharedResources {
             if namespace.is_none() {
                 *mode = text;
             } else {
-                // Filled in when the other one's name is known; until then it is no mode of the project's networks.
+                // Placeholder until the container's name is known. It keeps the service off the project networks.
                 "container".clone_into(mode);
             }
         }
@@ -143,7 +143,7 @@ impl SharedResources {
         Ok(shares)
     }
 
-    /// `SERVICE[:ro]` and `container:NAME[:ro]`.
+    /// Parses `volumes_from`: `SERVICE[:ro]` or `container:NAME[:ro]`.
     fn volumes(&mut self, fields: &mut Fields<'_>, context: &Context<'_>) -> Result<()> {
         let path = format!("{}.volumes_from", fields.path);
         for (text, location) in fields.items("volumes_from")? {
@@ -162,7 +162,7 @@ impl SharedResources {
         Ok(())
     }
 
-    /// `SERVICE[:NAME]`, and with `external_links` containers of others.
+    /// Parses `links` (`SERVICE[:ALIAS]`) and `external_links`.
     fn links(&mut self, fields: &mut Fields<'_>, context: &Context<'_>) -> Result<()> {
         let path = format!("{}.links", fields.path);
         for (text, location) in fields.items("links")? {

@@ -1,4 +1,4 @@
-//! What a container may do and see of the host: rights, devices, names, ports, log.
+//! Parses a service's `HostConfig` settings: capabilities, devices, DNS, ports and logging.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -62,7 +62,7 @@ fn tmpfs(fields: &mut Fields<'_>) -> Result<BTreeMap<String, String>> {
     Ok(fields.strings("tmpfs")?.into_iter().map(pair).collect())
 }
 
-/// `HOST[:CONTAINER[:RIGHTS]]`, or the same by name.
+/// Parses `devices`: `HOST[:CONTAINER[:PERMISSIONS]]` or the long syntax.
 fn devices(fields: &mut Fields<'_>) -> Result<Option<Vec<DeviceMapping>>> {
     let path = format!("{}.devices", fields.path);
     let mut all = Vec::new();
@@ -94,7 +94,7 @@ fn devices(fields: &mut Fields<'_>) -> Result<Option<Vec<DeviceMapping>>> {
     Ok((!all.is_empty()).then_some(all))
 }
 
-/// A seccomp profile is sent, not named: the engine may see other files.
+/// Parses `security_opt`. A seccomp profile is sent inline, because the engine may not see the client's files.
 fn security(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<Vec<String>> {
     let path = format!("{}.security_opt", fields.path);
     let option = |(text, location): (String, SourceLocation)| {
@@ -117,7 +117,7 @@ fn security(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<Vec<String
     fields.items("security_opt")?.into_iter().map(option).collect()
 }
 
-/// `ports` and `expose`.
+/// Parses `ports` and `expose`.
 pub(super) fn ports(fields: &mut Fields<'_>) -> Result<Ports> {
     let mut ports = Ports::default();
     let path = format!("{}.ports", fields.path);
@@ -126,9 +126,7 @@ pub(super) fn ports(fields: &mut Fields<'_>) -> Result<Ports> {
         let text = match item.value {
             Value::Map(_) => long_port(fields, item, &path)?,
             Value::Text { text, .. } => text,
-            Value::Null | Value::List(_) => {
-                return Err(location.error(format!("{path}: a port belongs there")));
-            }
+            Value::Null | Value::List(_) => return Err(location.error(format!("{path}: expected a port"))),
         };
         ports
             .publish(&text)
@@ -140,7 +138,7 @@ pub(super) fn ports(fields: &mut Fields<'_>) -> Result<Ports> {
             .expose(&text)
             .map_err(|why| location.error(format!("{path}: {text:?}: {why}")))?;
     }
-    // The same port, written twice, is meant once.
+    // Remove duplicate port bindings.
     for bindings in ports.bindings.values_mut().flatten() {
         let mut known = Vec::new();
         bindings.retain(|binding| {
@@ -152,7 +150,7 @@ pub(super) fn ports(fields: &mut Fields<'_>) -> Result<Ports> {
     Ok(ports)
 }
 
-/// The short spelling of a port with names.
+/// Converts a long-syntax port to the short syntax.
 fn long_port(fields: &Fields<'_>, item: Node, path: &str) -> Result<String> {
     let location = item.location.clone();
     let mut port = fields.nested(item, path)?;
@@ -161,7 +159,7 @@ fn long_port(fields: &Fields<'_>, item: Node, path: &str) -> Result<String> {
     let published = port.text("published")?.unwrap_or_default();
     let address = port.text("host_ip")?.unwrap_or_default();
     let protocol = port.text("protocol")?.unwrap_or_else(|| "tcp".to_owned());
-    // All of them mean the same on a single host.
+    // These keys make no difference on a single host.
     for known in ["mode", "name", "app_protocol"] {
         port.take(known);
     }

@@ -1,4 +1,4 @@
-//! What runs in the containers of a service: command, environment, labels, health check.
+//! Parses a service's process settings: command, environment, labels and health check.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -31,19 +31,19 @@ pub(super) fn read(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<Con
         labels: labels(fields, context)?,
         healthcheck: health(fields)?,
         stop_signal: fields.text("stop_signal")?.unwrap_or_default(),
-        // What is no whole second is given time, not taken.
+        // Round the grace period up to whole seconds.
         stop_timeout: grace.map(|grace| grace.saturating_add(NANOS_PER_SECOND - 1) / NANOS_PER_SECOND),
         ..ContainerConfig::default()
     })
 }
 
-/// The words of a text, as a shell has them; none when a quote is not closed.
+/// Splits a string into arguments like a shell; `None` on an unclosed quote.
 #[must_use]
 pub fn shell_split(text: &str) -> Option<Vec<String>> {
     shlex::split(text)
 }
 
-/// A list of words, or a text that is split as a shell does.
+/// Parses a command given as a list of arguments, or as a string to split like a shell.
 fn command_args(fields: &mut Fields<'_>, key: &str) -> Result<Option<Words>> {
     let Some(node) = fields.take(key) else {
         return Ok(None);
@@ -59,12 +59,12 @@ fn command_args(fields: &mut Fields<'_>, key: &str) -> Result<Option<Words>> {
     match found {
         Some(words) => Ok(Some(Words(words))),
         None if node.as_text().is_some() => Err(fields.error(&node, key, "a quote is not closed")),
-        None => Err(fields.error(&node, key, "a text or a list of texts belongs there")),
+        None => Err(fields.error(&node, key, "expected a string or a list of strings")),
     }
 }
 
-/// Files first, so that `environment` counts before them. A name alone has the value that it has here; without one it takes
-/// the variable of the image away.
+/// Merges `env_file` and `environment`; the latter wins. A bare name takes its value from the caller's
+/// environment, or else unsets the image's variable.
 fn environment(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<Vec<String>> {
     let files = fields.list("env_file")?;
     let project_variable = |name: &str| context.file_vars.get(context.environment, name);
@@ -140,7 +140,7 @@ fn labels(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<BTreeMap<Str
     Ok(all)
 }
 
-/// By these labels projects are found.
+/// Rejects `com.docker.compose.*` labels, which are used to identify projects.
 fn reject_reserved_labels(
     labels: &BTreeMap<String, String>,
     location: &SourceLocation,
@@ -167,7 +167,7 @@ fn health(fields: &mut Fields<'_>) -> Result<Option<HealthConfig>> {
                 .filter_map(|item| item.as_text().map(ToOwned::to_owned))
                 .collect(),
             Value::Null | Value::Map(_) => {
-                return Err(fields.error(&node, "test", "a text or a list of texts belongs there"));
+                return Err(fields.error(&node, "test", "expected a string or a list of strings"));
             }
         },
     };

@@ -1,4 +1,4 @@
-//! How much a container may use: the keys of the service, and those below `deploy`.
+//! Parses resource limits, from service-level keys and from `deploy`.
 
 use berth_wire::docker::{HostConfig, RestartPolicy, Ulimit};
 use berth_wire::size;
@@ -7,7 +7,7 @@ use crate::error::Result;
 use crate::fields::Fields;
 use crate::tree::Value;
 
-/// What `deploy` says beside limits.
+/// Settings from `deploy` other than resource limits.
 #[derive(Debug, Default)]
 pub(super) struct DeploySettings {
     pub(super) replicas: Option<u32>,
@@ -94,7 +94,7 @@ fn deploy(mut fields: Fields<'_>, host: &mut HostConfig) -> Result<DeploySetting
         policy.warn_no_effect(&["delay", "window"]);
         policy.finish();
     }
-    // Labels of a service, which only a cluster knows.
+    // `deploy.labels` apply only to Swarm services.
     fields.take("labels");
     fields.warn_no_effect(&["placement", "update_config", "rollback_config", "endpoint_mode"]);
     fields.finish();
@@ -124,20 +124,20 @@ fn restart(text: &str) -> std::result::Result<RestartPolicy, &'static str> {
     })
 }
 
-/// `NAME: LIMIT`, or `NAME: {soft: LIMIT, hard: LIMIT}`.
+/// Parses `ulimits`: `NAME: LIMIT` or `NAME: {soft: LIMIT, hard: LIMIT}`.
 fn ulimits(fields: &mut Fields<'_>) -> Result<Vec<Ulimit>> {
     let Some(node) = fields.take("ulimits") else {
         return Ok(Vec::new());
     };
     let Value::Map(map) = node.value else {
-        return Err(fields.error(&node, "ulimits", "lines of NAME: LIMIT belong there"));
+        return Err(fields.error(&node, "ulimits", "expected lines of NAME: LIMIT"));
     };
     let path = format!("{}.ulimits", fields.path);
     let limit = |(name, node): (String, crate::tree::Node)| {
         if let Some(text) = node.as_text() {
             let limit = text.parse::<i64>();
             let limit =
-                limit.map_err(|_| node.error(format!("{path}.{name}: {text:?}: a number belongs there")))?;
+                limit.map_err(|_| node.error(format!("{path}.{name}: {text:?}: expected a number")))?;
             return Ok(Ulimit {
                 name,
                 soft: limit,

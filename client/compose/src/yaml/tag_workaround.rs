@@ -1,12 +1,12 @@
-//! A tag that a comma follows, as in `{dns: !reset, tty: true}`: the parser stops the program there, so it gets a tab between
-//! them, and texts that have the same signs in them get it taken out again.
+//! Workaround: the parser panics on a tag followed by a comma, as in `{dns: !reset, tty: true}`. A tab is
+//! inserted before the comma, and removed again from any affected string values.
 
 use std::borrow::Cow;
 
-/// Signs that end a tag.
+/// Characters that terminate a YAML tag.
 const TAG_TERMINATORS: [char; 5] = [',', '[', ']', '{', '}'];
 
-/// Where commas stand behind words that begin with `!`, with `between` before each.
+/// The end offsets of `!tag` tokens that are followed by `between` and a comma.
 fn commas(text: &str, between: &str) -> Vec<usize> {
     let tag_end = |start: usize| {
         let rest = &text[start..];
@@ -25,7 +25,7 @@ fn commas(text: &str, between: &str) -> Vec<usize> {
     found
 }
 
-/// The text with a tab before each such comma.
+/// Inserts a tab before each comma that follows a tag.
 pub(super) fn insert_tabs(text: &str) -> Cow<'_, str> {
     let commas = commas(text, "");
     if commas.is_empty() {
@@ -41,7 +41,7 @@ pub(super) fn insert_tabs(text: &str) -> Cow<'_, str> {
     Cow::Owned(out)
 }
 
-/// Takes the tabs out of a value.
+/// Removes the inserted tabs from a scalar value.
 pub(super) fn restore(value: &mut String) {
     for tab in commas(value, "\t").into_iter().rev() {
         value.remove(tab);

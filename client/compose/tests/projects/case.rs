@@ -1,7 +1,7 @@
-//! A case of the files here: compose files, what is around them, and what the engine is asked for.
+//! One golden test case: Compose files, their environment and the resulting engine calls.
 //!
-//! `> NAME` begins a file of it, `$ NAME=VALUE` is a variable of the environment, `% WORDS` are flags and services, and `~ WHY`
-//! says why docker's own Compose makes something else of it.
+//! Syntax: `> NAME` starts a file, `$ NAME=VALUE` sets an environment variable, `% ARGS` gives flags and
+//! services, and `~ REASON` explains why Docker Compose's result differs.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 use berth_compose::{Call, ExistingResources, LoadEnvironment, LoadOptions, Plan, Project, UpOptions};
 use serde_json::Value;
 
-/// Where its files are.
+/// The project directory of every case.
 pub(crate) const PROJECT_DIR: &str = "/srv/app";
 
-/// The file that is made of a printed project.
+/// Path of the file that holds the `compose config` output.
 const PRINTED: &str = "/srv/printed.yaml";
 
 #[derive(Debug, Default, Clone)]
@@ -84,7 +84,7 @@ impl Case {
         Project::load(&self.options, self).map_err(|error| error.to_string())
     }
 
-    /// What is built, and what the engine is asked for, when nothing is there yet.
+    /// The builds and engine calls of `up` on an empty engine.
     pub(crate) fn calls(&self, project: &Project) -> Result<Vec<String>, String> {
         let options = UpOptions {
             services: self.options.services.clone(),
@@ -94,14 +94,14 @@ impl Case {
         let plan = plan.map_err(|error| error.to_string())?;
         let built = project.services.values().filter_map(|service| {
             let mut build = service.build.clone()?;
-            // Others print the usual one.
+            // Ignore the default name, which other Compose implementations print explicitly.
             build.dockerfile = build.dockerfile.filter(|name| name != "Dockerfile");
             Some(format!("build {} {}", service.image, json(&build)))
         });
         Ok(built.chain(calls(&plan)).collect())
     }
 
-    /// The same with a printed project in the place of its compose files. What the others say is in it already.
+    /// A copy of the case that loads only the `compose config` output, which already merges all its files.
     pub(crate) fn printed(&self, text: String) -> Self {
         let mut printed = self.clone();
         printed.files.insert(PRINTED.into(), text);
@@ -111,7 +111,7 @@ impl Case {
     }
 }
 
-/// What is no default, without the labels that all have.
+/// Strips default values and the standard Compose labels.
 fn without_defaults(value: &Value) -> Option<Value> {
     match value {
         Value::Null | Value::Bool(false) => None,
@@ -122,12 +122,12 @@ fn without_defaults(value: &Value) -> Option<Value> {
             let is_own = |name: &str| !name.starts_with("com.docker.compose.");
             let entries = object.iter().filter(|(name, _)| is_own(name));
             let entries = entries.filter_map(|(name, value)| {
-                // An empty object says something where names are all that there is.
+                // Keep empty objects where only the key matters, as in volume and port sets.
                 let is_name = name.starts_with('/') || name.contains("/tcp") || name.contains("/udp");
                 if let Value::Array(list) = value
                     && name == "ExtraHosts"
                 {
-                    // Docker's Compose prints them in another order.
+                    // Docker Compose prints `ExtraHosts` in a different order.
                     let mut sorted: Vec<String> = list.iter().map(Value::to_string).collect();
                     sorted.sort();
                     return Some((name.clone(), sorted.into()));

@@ -1,4 +1,4 @@
-//! Which instance of a service gets the next connection: of those that are registered, the one with the fewest.
+//! Least-connections load balancing over a service's registered instances.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -11,37 +11,37 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::services::{Endpoint, Host, SharedServices};
 
-/// How long an instance that did not take a connection is the last choice.
+/// How long an instance is deprioritized after a failed connection attempt.
 const FAILURE_COOLDOWN: Duration = Duration::from_secs(5);
 
-/// What is led to.
+/// The service and port to proxy to.
 #[derive(Debug, Clone)]
 pub struct Target {
-    /// The name in the store.
+    /// The service's name in the store.
     pub service: String,
-    /// Which of its ports.
+    /// Which of the service's ports to use.
     pub port: PortRule,
     /// `tcp` or `udp`
     pub protocol: &'static str,
 }
 
-/// Which port of the instances, as they number it themselves.
+/// Selects a service port by its container-side number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PortRule {
-    /// This one.
+    /// Only this port.
     Exactly(u16),
-    /// This one if there is such, or else the lowest.
+    /// This port if the service has it, otherwise the lowest.
     Preferred(u16),
 }
 
-/// Where a port of an instance is reached.
+/// The host and port at which an instance is reachable.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct BackendAddress {
     pub(super) host: Host,
     pub(super) port: u16,
 }
 
-/// The instances of a target, and what goes to each.
+/// Tracks a target's instances and their open connections.
 #[derive(Debug)]
 pub(super) struct Balancer {
     target: Target,
@@ -52,18 +52,18 @@ pub(super) struct Balancer {
 #[derive(Debug, Default)]
 struct BalancerState {
     candidates: BTreeMap<BackendAddress, Candidate>,
-    /// Counts the choices.
+    /// Number of picks so far, used as a logical clock.
     pick_count: u64,
 }
 
 #[derive(Debug)]
 struct Candidate {
     instance: Arc<Instance>,
-    /// When it was chosen last.
+    /// The value of `pick_count` when this instance was last picked.
     last_picked: u64,
-    /// When it did not take a connection.
+    /// When a connection attempt last failed.
     failed: Option<Instant>,
-    /// Since when it is not registered while others are.
+    /// When the instance was first seen deregistered while others were available.
     deregistered_at: Option<Instant>,
 }
 
@@ -74,7 +74,7 @@ struct Instance {
     cut: watch::Sender<bool>,
 }
 
-/// A connection that goes to an instance, until this is dropped.
+/// Counts as one open connection to an instance until dropped.
 #[derive(Debug)]
 pub struct ConnectionGuard(Arc<Instance>);
 
@@ -120,17 +120,17 @@ impl Balancer {
         }
     }
 
-    /// Tells of changes of all services.
+    /// Subscribes to changes of any service.
     pub(super) fn changes(&self) -> watch::Receiver<()> {
         self.services.changes()
     }
 
     fn state(&self) -> MutexGuard<'_, BalancerState> {
-        // Every change is one of whole entries.
+        // Poisoning is harmless: updates never leave an entry half-written.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Those that are reached from here.
+    /// The registered instances that are reachable from this host.
     fn registered(&self) -> BTreeSet<BackendAddress> {
         let home = self.services.local_containers();
         self.services.inspect(|services| {
@@ -142,7 +142,7 @@ impl Balancer {
         })
     }
 
-    /// Why an instance is not reached from here, if there is such.
+    /// The reason that a registered instance is unreachable from this host, if any is.
     pub(super) fn unreachable_reason(&self) -> Option<String> {
         let home = self.services.local_containers();
         self.services.inspect(|services| {
@@ -152,7 +152,7 @@ impl Balancer {
         })
     }
 
-    /// Takes the instance with the fewest connections, and of several the one that has waited longest.
+    /// Picks the instance with the fewest connections; ties go to the least recently picked.
     pub(super) fn pick(&self, tried: &BTreeSet<BackendAddress>) -> Option<ConnectionGuard> {
         let (registered, now) = (self.registered(), Instant::now());
         let mut state = self.state();
@@ -175,14 +175,14 @@ impl Balancer {
         Some(ConnectionGuard(Arc::clone(&chosen.instance)))
     }
 
-    /// Notes whether an instance took a connection.
+    /// Records whether a connection attempt to an instance succeeded.
     pub(super) fn record_result(&self, address: &BackendAddress, succeeded: bool) {
         if let Some(candidate) = self.state().candidates.get_mut(address) {
             candidate.failed = (!succeeded).then(Instant::now);
         }
     }
 
-    /// Returns when an instance is not registered any more while others are.
+    /// Waits until the instance is deregistered and another one is available.
     pub(super) async fn wait_until_deregistered(&self, lease: &ConnectionGuard) {
         let mut changes = self.changes();
         loop {
@@ -205,8 +205,8 @@ impl Balancer {
             .collect()
     }
 
-    /// Cuts what goes to instances that left so long ago, for ever. While no other is registered there is nothing better, and
-    /// they keep what they have.
+    /// Runs forever, closing connections to instances that have been deregistered for longer than `drain`.
+    /// Connections are kept while no other instance is registered.
     pub(super) async fn run_drain_loop(&self, drain: Duration) {
         let mut changes = self.changes();
         loop {
@@ -224,7 +224,7 @@ impl Balancer {
         }
     }
 
-    /// Returns when the next ones are due.
+    /// Closes connections whose drain timeout has expired. Returns the next deadline.
     fn close_drained(&self, drain: Duration) -> Option<Instant> {
         let (registered, now) = (self.registered(), Instant::now());
         let mut next: Option<Instant> = None;
@@ -266,7 +266,7 @@ impl Candidate {
         }
     }
 
-    /// The lowest is the best choice.
+    /// Sort key for picking an instance; the lowest wins.
     fn rank(&self, now: Instant) -> (bool, usize, u64) {
         let in_cooldown = self.failed.is_some_and(|failed| now < failed + FAILURE_COOLDOWN);
         (in_cooldown, self.instance.open(), self.last_picked)
@@ -284,7 +284,7 @@ impl ConnectionGuard {
         &self.0.address
     }
 
-    /// Returns when the instance has left for too long.
+    /// Waits until the deregistered instance's drain timeout expires.
     pub(super) async fn drain_expired(&self) {
         let mut cut = self.0.cut.subscribe();
         if cut.wait_for(|cut| *cut).await.is_err() {

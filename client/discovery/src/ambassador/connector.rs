@@ -1,4 +1,4 @@
-//! The search for an instance that takes a connection: as long as nothing was passed on, the next one is as good.
+//! Finds an instance that accepts a connection. Failing over is safe until the first byte is relayed.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -13,20 +13,20 @@ use super::route::Route;
 use super::stats::increment;
 use crate::services::Host;
 
-/// How long an instance may take for a connection; then the next one is tried. A host that vanished says nothing at all.
+/// Connect timeout per instance, after which the next is tried. A dead host never responds.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The pause before all instances are tried again, unless they change before.
+/// Delay before retrying all instances, cut short if the registrations change.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// One client's search.
+/// The connection attempts for one client.
 #[derive(Debug)]
 pub(super) struct BackendConnector<'a> {
     route: &'a Route,
     changes: watch::Receiver<()>,
     started: Instant,
     tried: BTreeSet<BackendAddress>,
-    /// One took the connection and closed it without a word.
+    /// An instance accepted the connection and closed it without sending data.
     hung_up: bool,
 }
 
@@ -41,8 +41,8 @@ impl<'a> BackendConnector<'a> {
         }
     }
 
-    /// The next instance that takes the connection; none when time is up, when all that there are have hung up, or when all are out
-    /// of reach.
+    /// Connects to the next available instance. Returns `None` on timeout, or if all instances hung up or are
+    /// unroutable.
     pub(super) async fn next(&mut self) -> Option<(TcpStream, ConnectionGuard)> {
         loop {
             while let Some(lease) = self.route.balancer.pick(&self.tried) {
@@ -59,7 +59,7 @@ impl<'a> BackendConnector<'a> {
             if self.hung_up {
                 return None;
             }
-            // Waiting does not bring them nearer.
+            // The instances are not routable from this host, so waiting would not help.
             if self.tried.is_empty() && self.route.balancer.unreachable_reason().is_some() {
                 self.route.record_unserved();
                 return None;
@@ -79,23 +79,24 @@ impl<'a> BackendConnector<'a> {
         }
     }
 
-    /// The instance broke off before anything was passed on.
+    /// Records that an instance failed before any data was relayed.
     pub(super) fn failed(&mut self, lease: &ConnectionGuard, error: &io::Error) {
         let address = lease.address();
-        tracing::debug!(service = self.route.service, instance = %address, %error, "an instance takes no connection");
+        tracing::debug!(service = self.route.service, instance = %address, %error, "cannot connect to an instance");
         increment(&self.route.stats.failures);
         self.route.balancer.record_result(address, false);
         self.tried.insert(address.clone());
     }
 
-    /// The instance closed the connection without a word. Another one may say more; if all do it, it is their way.
+    /// Records that an instance closed without sending data. Others are tried; if all do so, it is taken as
+    /// normal for the service.
     pub(super) fn hung_up(&mut self, lease: &ConnectionGuard) {
         self.hung_up = true;
         self.tried.insert(lease.address().clone());
     }
 }
 
-/// Connects with an instance.
+/// Connects to an instance.
 pub(super) async fn dial(backend: &BackendAddress) -> io::Result<TcpStream> {
     let connected = async {
         match &backend.host {

@@ -1,4 +1,4 @@
-//! Leads clients that send datagrams to the instances of a service.
+//! Proxies UDP clients to a service's instances.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -18,10 +18,10 @@ use super::route::Route;
 use super::stats::increment;
 use crate::services::Host;
 
-/// Longest look for the address of an instance that has a name; others wait for it.
+/// Timeout for resolving an instance's host name. Other clients are blocked meanwhile.
 const DNS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Passes datagrams on until `stopped` says so.
+/// Relays datagrams until `stopped` is set.
 pub(super) async fn serve(socket: UdpResponder, route: Arc<Route>, mut stopped: watch::Receiver<bool>) {
     let stopped = async { drop(stopped.wait_for(|stopped| *stopped).await) };
     relay_datagrams(socket, Arc::clone(&route), &route.slots, stopped).await;
@@ -50,7 +50,7 @@ impl DatagramService for Route {
         None
     }
 
-    /// The next datagram goes to an instance that is there.
+    /// Ends the session, so that the client's next datagram goes to a registered instance.
     async fn backend_removed(&self, lease: &ConnectionGuard) {
         self.balancer.wait_until_deregistered(lease).await;
     }
@@ -69,7 +69,7 @@ impl DatagramService for Route {
     }
 
     fn on_error(&self, lease: &ConnectionGuard, error: &io::Error) {
-        tracing::debug!(service = self.service, instance = %lease.address(), %error, "an instance takes no datagrams");
+        tracing::debug!(service = self.service, instance = %lease.address(), %error, "cannot relay datagrams to an instance");
         increment(&self.stats.failures);
         self.balancer.record_result(lease.address(), false);
     }

@@ -1,4 +1,4 @@
-//! `--metrics`: the figures for Prometheus, by HTTP.
+//! `--metrics`: the HTTP endpoint for Prometheus.
 
 use std::io;
 use std::sync::Arc;
@@ -13,19 +13,19 @@ use tokio::time::{sleep, timeout};
 use super::route::Route;
 use super::stats;
 
-/// Questions at the same time; further ones wait.
+/// Maximum number of concurrent scrapes; further ones wait.
 const MAX_CONNECTIONS: usize = 16;
 
-/// How long a question and its answer may take; then the connection is closed.
+/// Timeout for a request and its response, after which the connection is closed.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The longest head of a question, in bytes.
+/// Maximum size of the request line and headers.
 const MAX_HEADER_BYTES: u64 = 16 * 1024;
 
-/// The pause after a socket has failed, so that a lasting failure does not take all of a processor.
+/// Delay after a failed `accept`, so that a persistent error does not cause a busy loop.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Answers for ever.
+/// Serves metrics requests forever.
 pub(super) async fn serve(listener: TcpListener, routes: Vec<Arc<Route>>) {
     let mut connections = JoinSet::new();
     loop {
@@ -36,12 +36,12 @@ pub(super) async fn serve(listener: TcpListener, routes: Vec<Arc<Route>>) {
             Ok((stream, _)) => {
                 let routes = routes.clone();
                 connections.spawn(async move {
-                    // Whoever asked may have gone away.
+                    // Ignore errors: the client may have disconnected.
                     drop(timeout(REQUEST_TIMEOUT, handle_request(stream, &routes)).await);
                 });
             }
             Err(error) => {
-                tracing::debug!(%error, "nobody can ask for the figures");
+                tracing::debug!(%error, "cannot accept a metrics connection");
                 sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
@@ -53,13 +53,13 @@ async fn handle_request(mut stream: TcpStream, routes: &[Arc<Route>]) -> io::Res
     let (from, mut to) = stream.split();
     let mut lines = BufReader::new(from.take(MAX_HEADER_BYTES)).lines();
     let request = lines.next_line().await?.unwrap_or_default();
-    // What is not read when a connection is closed takes the answer with it.
+    // Read all headers: closing with unread data sends a TCP reset, which discards the response.
     while lines.next_line().await?.is_some_and(|line| !line.is_empty()) {}
     let (status, text) = match request.split(' ').collect::<Vec<_>>()[..] {
         ["GET", path, _] if path.split('?').next() == Some("/metrics") => {
             ("200 OK", stats::page(routes.iter().map(Arc::as_ref)))
         }
-        ["GET", ..] => ("404 Not Found", "the figures are at /metrics\n".to_owned()),
+        ["GET", ..] => ("404 Not Found", "metrics are at /metrics\n".to_owned()),
         _ => ("405 Method Not Allowed", "only GET\n".to_owned()),
     };
     let header = format!(

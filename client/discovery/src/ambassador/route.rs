@@ -1,4 +1,4 @@
-//! One way from a port to a service: what all its connections share.
+//! A route from a listening port to a service: the state shared by its connections.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -9,27 +9,27 @@ use super::balancer::{Balancer, Target};
 use super::stats::{RouteStats, increment};
 use crate::services::SharedServices;
 
-/// The bounds of a route.
+/// A route's timeouts.
 #[derive(Debug, Clone, Copy)]
 pub struct RouteTimeouts {
-    /// How long a connection waits for an instance that takes it; then it is closed.
+    /// How long a client connection waits for an instance before it is closed.
     pub connect: Duration,
-    /// How long connections to an instance that has left may go on.
+    /// How long connections to a deregistered instance may stay open.
     pub drain: Duration,
 }
 
-/// One way from a port to a service.
+/// A route from a listening port to a service.
 #[derive(Debug)]
 pub struct Route {
     pub(super) balancer: Balancer,
     pub(super) stats: RouteStats,
     pub(super) timeouts: RouteTimeouts,
     pub(super) slots: SlotPool,
-    /// The name and the port of the service, for people.
+    /// The service's name, for logs and metrics.
     pub(super) service: String,
-    /// Where clients come, for people.
+    /// The listen address, for logs and metrics.
     pub(super) listen: String,
-    /// The last client was sent away.
+    /// Whether the most recent client found no instance.
     is_down: AtomicBool,
 }
 
@@ -54,21 +54,21 @@ impl Route {
         }
     }
 
-    /// An instance took a connection.
+    /// Records that an instance accepted a connection.
     pub(super) fn record_served(&self) {
         if self.is_down.load(Ordering::Relaxed) && self.is_down.swap(false, Ordering::Relaxed) {
             tracing::info!(service = self.service, "the service is back");
         }
     }
 
-    /// No instance took a connection in time. That is told once.
+    /// Records that no instance accepted a connection in time. Logs once per outage.
     pub(super) fn record_unserved(&self) {
         increment(&self.stats.unserved);
         if !self.is_down.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 service = self.service,
                 reason = self.balancer.unreachable_reason(),
-                "no instance takes connections, they are closed after a wait until one does"
+                "no instance accepts connections, clients time out until one does"
             );
         }
     }
@@ -77,7 +77,7 @@ impl Route {
         [("service", &self.service), ("listen", &self.listen)]
     }
 
-    /// Cuts connections that go on for too long after their instance has left.
+    /// Closes connections to deregistered instances after the drain timeout.
     pub(super) async fn run_drain_loop(&self) {
         self.balancer.run_drain_loop(self.timeouts.drain).await;
     }

@@ -1,4 +1,4 @@
-//! What an ambassador counts, and how it tells that: by a page of metrics and by lines of the log.
+//! The ambassador's statistics, exposed as Prometheus metrics and log lines.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -7,32 +7,32 @@ use berth_wire::prometheus::{Page, seconds};
 
 use super::route::Route;
 
-/// The first bucket of times has those up to so many microseconds, each further one those up to twice as long.
+/// Upper bound of the first histogram bucket, in microseconds. Each further bucket doubles it.
 const FIRST_BUCKET_MICROS: u64 = 100;
 
-/// So many buckets, the last for all that took more than 6.5 s.
+/// Number of histogram buckets. The last holds everything above 6.5 s.
 const BUCKETS: usize = 18;
 
-/// The counts of one route.
+/// Counters and histograms for one route.
 #[derive(Debug, Default)]
 pub(super) struct RouteStats {
-    /// Connections of clients, for UDP clients.
+    /// Client connections, or client sessions for UDP.
     pub(super) connections: AtomicU64,
-    /// Instances that did not take one.
+    /// Failed connection attempts to instances.
     pub(super) failures: AtomicU64,
-    /// Those that no instance took in time.
+    /// Connections that no instance accepted in time.
     pub(super) unserved: AtomicU64,
-    /// Those that were cut since their instance had left.
+    /// Connections closed because their instance was deregistered.
     pub(super) cut: AtomicU64,
     pub(super) bytes_to_service: AtomicU64,
     pub(super) bytes_to_clients: AtomicU64,
-    /// From a client's connection to that to an instance.
+    /// Time from accepting a client to connecting to an instance.
     pub(super) connect: LatencyHistogram,
-    /// From a client's connection to the first byte of an instance.
+    /// Time from accepting a client to the instance's first byte.
     pub(super) first_byte: LatencyHistogram,
 }
 
-/// A histogram.
+/// A latency histogram.
 #[derive(Debug, Default)]
 pub(super) struct LatencyHistogram {
     micros: AtomicU64,
@@ -59,7 +59,7 @@ impl LatencyHistogram {
         self.counts.iter().map(read).collect()
     }
 
-    /// So many of a hundred took no longer than this many seconds, which is the bound of a bucket.
+    /// Formats a percentile as the upper bound of its bucket, in seconds.
     fn percentile(&self, percent: u64) -> String {
         let counts = self.counts();
         let all: u64 = counts.iter().sum();
@@ -78,28 +78,28 @@ impl LatencyHistogram {
     }
 }
 
-/// A family with one sample for each route.
+/// A metric family with one sample per route: name, help text and accessor.
 type Family = (&'static str, &'static str, fn(&RouteStats) -> &AtomicU64);
 
 const COUNTERS: [Family; 4] = [
     (
         "berth_ambassador_connections_total",
-        "Connections of clients; for UDP clients.",
+        "Client connections, or client sessions for UDP.",
         |stats| &stats.connections,
     ),
     (
         "berth_ambassador_failed_connects_total",
-        "Instances that did not take a connection.",
+        "Failed connection attempts to instances.",
         |stats| &stats.failures,
     ),
     (
         "berth_ambassador_unserved_connections_total",
-        "Connections that no instance took in time.",
+        "Connections that no instance accepted in time.",
         |stats| &stats.unserved,
     ),
     (
         "berth_ambassador_cut_connections_total",
-        "Connections cut since their instance had left.",
+        "Connections closed because their instance was deregistered.",
         |stats| &stats.cut,
     ),
 ];
@@ -109,17 +109,17 @@ type HistogramFamily = (&'static str, &'static str, fn(&RouteStats) -> &LatencyH
 const HISTOGRAMS: [HistogramFamily; 2] = [
     (
         "berth_ambassador_connect_seconds",
-        "From a client's connection to that to an instance.",
+        "Time from accepting a client to connecting to an instance.",
         |stats| &stats.connect,
     ),
     (
         "berth_ambassador_answer_seconds",
-        "From a client's connection to the first byte of an instance.",
+        "Time from accepting a client to the first byte from an instance.",
         |stats| &stats.first_byte,
     ),
 ];
 
-/// The page for Prometheus.
+/// Renders the metrics in Prometheus text format.
 pub(super) fn page<'a>(routes: impl Iterator<Item = &'a Route> + Clone) -> String {
     let mut page = Page::default();
     for (name, help, counter) in COUNTERS {
@@ -129,19 +129,19 @@ pub(super) fn page<'a>(routes: impl Iterator<Item = &'a Route> + Clone) -> Strin
         }
     }
     let full = "berth_ambassador_full_places_total";
-    let help = "How often a connection had to wait, or a client of UDP found no free place, since there were too many.";
+    let help = "Times the connection limit delayed a connection or left a UDP client without a slot.";
     page.head("counter", full, help);
     for route in routes.clone() {
         page.sample(full, &route.labels(), route.slots.exhausted_count());
     }
     let dropped = "berth_ambassador_dropped_datagrams_total";
-    let help = "Datagrams that were dropped: the kernel had no room for them, or a client of UDP found no free place.";
+    let help = "Datagrams dropped because a kernel buffer was full or a UDP client had no free slot.";
     page.head("counter", dropped, help);
     for route in routes.clone() {
         page.sample(dropped, &route.labels(), route.slots.dropped());
     }
     let bytes = "berth_ambassador_bytes_total";
-    page.head("counter", bytes, "Bytes passed on, by whom they are for.");
+    page.head("counter", bytes, "Bytes relayed, by destination.");
     for route in routes.clone() {
         let RouteStats {
             bytes_to_service,
@@ -181,7 +181,7 @@ pub(super) fn page<'a>(routes: impl Iterator<Item = &'a Route> + Clone) -> Strin
     page.into_text()
 }
 
-/// A line of the log for each route.
+/// Logs one line of statistics per route.
 pub(super) fn log<'a>(routes: impl Iterator<Item = &'a Route>) {
     for route in routes {
         let stats = &route.stats;
@@ -202,7 +202,7 @@ pub(super) fn log<'a>(routes: impl Iterator<Item = &'a Route>) {
             most_connected_in = %stats.connect.percentile(99),
             half_answered_in = %stats.first_byte.percentile(50),
             most_answered_in = %stats.first_byte.percentile(99),
-            "figures"
+            "route statistics"
         );
     }
 }

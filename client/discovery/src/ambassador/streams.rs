@@ -1,4 +1,4 @@
-//! Passes connections on.
+//! Proxies TCP connections.
 
 use std::io;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use super::connector::BackendConnector;
 use super::route::Route;
 use super::stats::increment;
 
-/// Takes connections until `stopped` says so, and returns when the last of them has ended.
+/// Accepts connections until `stopped` is set, then waits for the last one to close.
 pub(super) async fn serve(listener: TcpListener, route: Arc<Route>, mut stopped: watch::Receiver<bool>) {
     let stopped = async { drop(stopped.wait_for(|stopped| *stopped).await) };
     let handle_client = |client| {
@@ -29,13 +29,13 @@ pub(super) async fn serve(listener: TcpListener, route: Arc<Route>, mut stopped:
     while connections.join_next().await.is_some() {}
 }
 
-/// What comes of a connection to an instance before anything was passed on.
+/// The first event on a connection to an instance, before any data is relayed.
 enum FirstEvent {
-    /// One of the two has said something.
+    /// The client or the instance has sent data.
     Data,
     HungUp,
     Failed(io::Error),
-    /// The instance has left, and there is another.
+    /// The instance was deregistered, and another one is available.
     Deregistered,
 }
 
@@ -83,14 +83,14 @@ async fn wait_for_first_event(
 ) -> FirstEvent {
     let (mut byte, mut from_client) = ([0], [0]);
     tokio::select! {
-        // What an instance has to say of itself goes before what it would be told.
+        // Poll the instance first, to detect a close or error before sending it client data.
         biased;
         peeked = service.peek(&mut byte) => match peeked {
             Ok(0) => FirstEvent::HungUp,
             Ok(_) => FirstEvent::Data,
             Err(error) => FirstEvent::Failed(error),
         },
-        // Its end is to be passed on as well, and an error comes again when it is read.
+        // A client EOF must be relayed too, and an error will recur on the next read.
         _ = client.peek(&mut from_client) => FirstEvent::Data,
         () = lease.drain_expired() => FirstEvent::Deregistered,
     }

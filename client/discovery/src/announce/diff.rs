@@ -1,4 +1,4 @@
-//! What is to be written: the difference between the keys that are wanted and those that are known. Pure.
+//! Computes the writes needed to turn the known keys into the desired keys. No I/O.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -8,28 +8,28 @@ use super::key_cache::ContainerKeys;
 use super::known_keys::{KnownKeys, Write, WrittenKey};
 use super::layouts::OwnKey;
 
-/// The keys that are to be there.
+/// The keys that should exist.
 #[derive(Debug, Default)]
 pub(super) struct DesiredKeys {
-    /// The keys that something may have changed about; none for all. With a thousand containers, a look at all keys would cost a
-    /// start more than its own work.
+    /// The keys that may have changed; `None` means all. With a thousand containers, a full diff would
+    /// dominate the cost of starting one.
     pub(super) scope: Option<HashSet<String>>,
-    /// The containers that have one of these keys, in the order of their ids.
+    /// The containers that have a key in `scope`, sorted by ID.
     affected: Vec<Arc<ContainerKeys>>,
 }
 
-/// The writes about one container, which belong together.
+/// The writes for one container, which are applied together.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Batch {
-    /// The short id.
+    /// The short container ID.
     pub(super) container: String,
     pub(super) writes: Vec<Write>,
 }
 
-/// The writes by the containers that they are about.
+/// Collects writes, grouped by container.
 struct WritePlanner<'a> {
     known: &'a KnownKeys,
-    /// The short ids of the containers that are to be found.
+    /// The short IDs of the containers that should be registered.
     desired: HashSet<&'a str>,
     batches: BTreeMap<&'a str, Vec<Write>>,
 }
@@ -53,7 +53,7 @@ impl DesiredKeys {
         all.filter(|own| self.is_in_scope(&own.key))
     }
 
-    /// The keys of this engine that are to be decided about.
+    /// This engine's existing keys that are in scope.
     fn ours<'a>(&self, known: &'a KnownKeys) -> Vec<(&'a str, &'a WrittenKey)> {
         let ours: Vec<(&String, &WrittenKey)> = match &self.scope {
             None => known.ours.iter().collect(),
@@ -76,7 +76,8 @@ impl DesiredKeys {
     }
 }
 
-/// The keys of services that are given up here. Whoever stands beside them takes the place, so that has to be known.
+/// The primary service keys that this engine is releasing. Their secondary keys must be known, so that one
+/// can be promoted.
 pub(super) fn released_primary_keys<'a>(desired: &DesiredKeys, known: &'a KnownKeys) -> Vec<&'a str> {
     let keys = desired.keys();
     let ours = desired.ours(known).into_iter().map(|(key, _)| key);
@@ -84,7 +85,7 @@ pub(super) fn released_primary_keys<'a>(desired: &DesiredKeys, known: &'a KnownK
         .collect()
 }
 
-/// What is to be written, with containers that go in front: nobody should be sent there.
+/// Computes the write batches. Deregistrations come first, so that clients stop being sent to those containers.
 pub(super) fn plan_writes(desired: &DesiredKeys, known: &KnownKeys) -> Vec<Batch> {
     let mut planner = WritePlanner {
         known,
@@ -125,7 +126,7 @@ impl<'a> WritePlanner<'a> {
         self.batches.entry(batch).or_default().push(write);
     }
 
-    /// Has one of a service's instances stand in its key if nobody else does, and the others beside it.
+    /// Puts one instance in the service's primary key, unless another writer holds it, and the rest in secondary keys.
     fn sync_service(&mut self, key: &'a str, instances: &[&'a Instance]) {
         let known = self.known;
         let has_secondary_key = |instance: &Instance| known.ours.contains_key(&instance.secondary_key);
@@ -135,7 +136,7 @@ impl<'a> WritePlanner<'a> {
         if let Some(first) = first {
             let previous_owner = known.ours.get(key).map(|ours| ours.container.as_str());
             let previous_owner = previous_owner.filter(|id| !id.is_empty() && !self.desired.contains(id));
-            // One that moves up goes with what is removed of the one that left.
+            // A promotion goes in the same batch as the removal of the previous owner's keys.
             let batch = previous_owner
                 .filter(|_| has_secondary_key(first))
                 .unwrap_or(&first.container);
@@ -161,7 +162,7 @@ impl<'a> WritePlanner<'a> {
         }
     }
 
-    /// Writes a key unless it is there already, or somebody else's.
+    /// Writes a key unless it is up to date or belongs to another writer.
     fn put(&mut self, batch: &'a str, key: &str, value: &str, container: &str) {
         let known = self.known;
         if known.others.contains_key(key) || known.refused.contains(key) {
@@ -190,7 +191,7 @@ impl<'a> WritePlanner<'a> {
         }
     }
 
-    /// A key is no longer wanted here: the next one takes its place, or it goes.
+    /// Releases a key: promotes another writer's secondary key into it, or else deletes it.
     fn release(&mut self, key: &'a str, ours: &'a WrittenKey) {
         let batch = ours.container.as_str();
         let known = self.known;

@@ -1,4 +1,4 @@
-//! Removes the directories of services that have lost their last key.
+//! Removes service directories whose last key was deleted.
 
 use berth_sdk::{DeleteOptions, EtcdClient};
 use tokio::task::JoinSet;
@@ -6,18 +6,18 @@ use tokio::task::JoinSet;
 use super::known_keys::directory_of;
 use super::{Announcer, layouts, traefik};
 
-/// Empty directories that are removed at once.
+/// Maximum number of concurrent directory deletions.
 const MAX_CONCURRENT_DELETES: usize = 64;
 
 impl Announcer {
-    /// A service's directory goes with its last key; the store keeps one that is not empty.
+    /// Deletes service directories that may be empty. The store rejects the delete for one that is not.
     pub(super) async fn remove_empty_directories(&mut self) {
-        // It may be dropped at any time: a directory is forgotten when it was dealt with.
+        // Cancel-safe: a directory leaves the set only after it has been handled.
         while let Some(level) = self.deepest_emptied() {
             let mut removals = JoinSet::new();
             let mut waiting = level.into_iter();
             loop {
-                // Together they share the store's flushes.
+                // Concurrent deletes share the store's fsyncs.
                 while removals.len() < MAX_CONCURRENT_DELETES
                     && let Some(directory) = waiting.next()
                 {
@@ -41,7 +41,7 @@ impl Announcer {
         }
     }
 
-    /// Directories that may be empty: those that stand lowest, since those above them become empty by their removal.
+    /// The deepest possibly empty directories. They go first, because removing them may empty their parents.
     fn deepest_emptied(&self) -> Option<Vec<String>> {
         let depth = |directory: &String| directory.matches('/').count();
         let deepest = self.emptied.iter().map(depth).max()?;
@@ -52,7 +52,7 @@ impl Announcer {
         Some(level.cloned().collect())
     }
 
-    /// Whether a directory is that of a service or below it. The hidden ones are used by all.
+    /// Whether a directory belongs to a single service. Top-level hidden (`_`) directories are shared by all.
     fn is_service_directory(&self, directory: &str) -> bool {
         let is_below = |root: &str| {
             let rest = directory.strip_prefix(root).filter(|rest| rest.starts_with('/'));
@@ -69,7 +69,7 @@ impl Announcer {
     }
 }
 
-/// Removes a directory if it is empty, and says whether it did.
+/// Deletes a directory if it is empty, and returns whether it was deleted.
 async fn remove_empty(store: EtcdClient, directory: String) -> (String, bool) {
     let empty = DeleteOptions {
         dir: true,

@@ -1,5 +1,5 @@
-//! Hidden documents for people and for programs that ask why: each instance of a service in whatever state it is, and the last
-//! changes of each service.
+//! Hidden JSON documents for diagnostics such as `berth why`: every service instance in any state, and each
+//! service's recent changes.
 
 use std::collections::BTreeMap;
 
@@ -12,59 +12,60 @@ use super::layouts::{HostSettings, OwnKey};
 use super::metadata::InstanceMetadata;
 use super::service_settings::ServiceSettings;
 
-/// The directory of the instances, below that of the services.
+/// Subdirectory of the services prefix that holds instance documents.
 pub const INSTANCES: &str = "_instances";
 
-/// The directory of the lists of changes.
+/// Subdirectory of the services prefix that holds each service's change log.
 pub const CHANGES: &str = "_changes";
 
-/// Changes that a list holds; older ones go.
+/// Maximum number of entries in a change log; older ones are dropped.
 const MAX_CHANGES: usize = 20;
 
-/// Ports that a document tells, some 70 bytes each. Programs that speak with media publish thousands; of those beyond it only the
-/// keys are there.
+/// Maximum number of ports in a document (about 70 bytes each). Media servers publish thousands; ports beyond
+/// the limit get only their keys.
 const MAX_PORTS: usize = 1000;
 
-/// The state of an instance that serves.
+/// The state of an instance that is serving traffic.
 pub const HEALTHY: &str = "healthy";
 
-/// The state of one that its own settings keep out. Nothing else that they say is told.
+/// The state of an instance excluded by `SERVICE_IGNORE`. Its tags and attributes are not published.
 const IGNORED: &str = "ignored";
 
-/// The state of an instance that does not run any more; only changes have it.
+/// The state of an instance that no longer runs. Appears only in change logs.
 const STOPPED: &str = "stopped";
 
-/// `PREFIX/_instances/SERVICE/ID`
+/// The document at `PREFIX/_instances/SERVICE/ID`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct InstanceDocument {
     /// The name of the service.
     pub service: String,
-    /// The container's own name.
+    /// The container name.
     pub name: String,
-    /// Its short id.
+    /// The short container ID.
     pub id: String,
-    /// The name of its host.
+    /// The name of the container's host.
     pub host: String,
-    /// The URL of its engine's API, if that listens for others.
+    /// The URL of the engine's API, if it is exposed to other hosts.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub engine: String,
-    /// Names the network with the bridges that its addresses are on; empty where none is on a bridge, and from older engines.
+    /// Identifies the network that holds the instance's bridge addresses. Empty if it has none, or if an
+    /// older engine wrote the document.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub network: String,
-    /// The image as the client named it.
+    /// The image reference as given by the client.
     pub image: String,
-    /// Its tags.
+    /// The instance's service tags.
     pub tags: Vec<String>,
-    /// Its attributes.
+    /// Attributes from other `SERVICE_*` settings.
     pub attributes: BTreeMap<String, String>,
-    /// Its ports.
+    /// The instance's ports.
     pub ports: Vec<PortDocument>,
-    /// `healthy`, or why it is not found.
+    /// `healthy`, or the state that makes the instance undiscoverable.
     pub state: String,
-    /// The same in words.
+    /// A human-readable explanation of the state.
     pub reason: String,
-    /// RFC 3339.
+    /// When the state last changed, in RFC 3339 format.
     pub since: String,
 }
 
@@ -72,39 +73,39 @@ pub struct InstanceDocument {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PortDocument {
-    /// Its number in the container.
+    /// The port number inside the container.
     pub port: u16,
     /// `tcp`, `udp` or `sctp`.
     pub protocol: String,
-    /// `ip:port`; empty while there is none.
+    /// `ip:port`; empty while the container has no address.
     pub address: String,
-    /// That is on a bridge of its host, and counts only there.
+    /// The address is on its host's bridge and is valid only on that host.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub bridge: bool,
-    /// `ip:port` on the bridge, where `address` is the published one.
+    /// The bridge `ip:port`, if `address` is the published one.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub direct: String,
 }
 
-/// What happened to an instance.
+/// A change log entry: an instance's state transition.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Change {
-    /// RFC 3339.
+    /// When the change happened, in RFC 3339 format.
     pub time: String,
-    /// The container's own name.
+    /// The container name.
     pub name: String,
-    /// Its short id.
+    /// The short container ID.
     pub id: String,
-    /// The name of its host.
+    /// The name of the container's host.
     pub host: String,
-    /// The state since then.
+    /// The new state.
     pub state: String,
-    /// Why, in words.
+    /// A human-readable reason for the change.
     pub reason: String,
 }
 
-/// The documents of all containers, one for each service that a container belongs to.
+/// Builds one instance document per container and service.
 pub(super) fn instance_documents(
     registered: &[Registration],
     host_settings: HostSettings<'_>,
@@ -117,7 +118,7 @@ pub(super) fn instance_documents(
     documents.collect()
 }
 
-/// The services that a container belongs to, each with its ports there.
+/// A container's ports, grouped by service name.
 fn services_of(container: &Registration) -> BTreeMap<&str, Vec<&RegisteredPort>> {
     let mut services: BTreeMap<&str, Vec<&RegisteredPort>> = BTreeMap::new();
     for endpoint in &container.endpoints {
@@ -128,7 +129,7 @@ fn services_of(container: &Registration) -> BTreeMap<&str, Vec<&RegisteredPort>>
     services
 }
 
-/// What documents about a container leave out, in words.
+/// Describes the data omitted from a container's instance documents.
 pub(super) fn omissions(container: &Registration) -> Vec<String> {
     let services = services_of(container).into_values();
     let texts = services.filter_map(|endpoints| {
@@ -211,13 +212,13 @@ fn port(
         direct: direct.unwrap_or_default(),
         port: endpoint.port,
         protocol: endpoint.protocol.clone(),
-        // A process that is no container says itself where it is reached, and is in no network of an engine.
+        // A non-container process supplies its own address and is not on an engine's bridge.
         bridge: !host_settings.network.is_empty() && endpoint.address.as_ref() == Some(&address),
         address,
     }
 }
 
-/// None for a container that has no address at the moment.
+/// A port's registered address; `None` if the container currently has none.
 fn known_address(
     container: &Registration,
     endpoint: &RegisteredPort,
@@ -228,7 +229,7 @@ fn known_address(
     address.ok()
 }
 
-/// The state of an instance, and why it is so.
+/// An instance's state and the reason for it.
 fn state(
     container: &Registration,
     endpoints: &[&RegisteredPort],
@@ -264,7 +265,7 @@ fn state(
     ("refused".to_owned(), problem.unwrap_or_default().to_owned())
 }
 
-/// What writes say about the instances below a prefix, by the keys of the lists that it belongs into.
+/// Derives change log entries from writes to instance documents, grouped by change log key.
 pub(super) fn changes(prefix: &str, writes: &[&Write], now: &str) -> BTreeMap<String, Vec<Change>> {
     let mut changes: BTreeMap<String, Vec<Change>> = BTreeMap::new();
     let directory = format!("{prefix}/{INSTANCES}/");
@@ -316,7 +317,7 @@ pub(super) fn changes(prefix: &str, writes: &[&Write], now: &str) -> BTreeMap<St
     changes
 }
 
-/// A list with these changes in front, the last one first. What is no list is begun anew.
+/// Prepends changes to a change log, newest first. An unparsable log is replaced.
 pub(super) fn with_changes(list: Option<&str>, changes: &[Change]) -> String {
     let old: Vec<Change> = list
         .and_then(|list| serde_json::from_str(list).ok())

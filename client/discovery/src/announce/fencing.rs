@@ -1,4 +1,5 @@
-//! Containers that may move between hosts are registered by one host at a time: the store refuses the others.
+//! Fencing: a container that can move between hosts is registered by one host at a time. The store rejects
+//! writes from the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,19 +8,19 @@ use berth_wire::registration::{Registration, Registrations};
 use berth_wire::transaction::{Condition, SetWrite, Write};
 use tokio::sync::watch;
 
-/// By the id of a container: what has to hold when its keys are written, or none when another host has it by now. Containers that
-/// are not named belong to this host alone.
+/// Maps a container ID to the precondition for writing its keys, or `None` if another host now owns it.
+/// Unlisted containers are local to this host.
 pub type Fences = BTreeMap<String, Option<Condition>>;
 
-/// What a cluster asks of the announcer of one of its hosts.
+/// Fencing state shared between the cluster and a host's announcer.
 #[derive(Debug, Clone)]
 pub struct Fencing {
-    /// The key that tells on which lease the keys of this host hang, so that another host can end it.
+    /// The key that records this host's registration lease, so that another host can revoke it.
     pub lease_pointer_key: String,
-    /// The fences, after each change.
+    /// Receives the current fences.
     pub fences: watch::Receiver<Arc<Fences>>,
-    /// The short ids of the containers that may have keys, after each round; none before the first. Another host starts a container
-    /// when this one has none for it.
+    /// Publishes, after each sync, the short IDs of containers that may have keys (`None` before the first).
+    /// Another host starts a container only once it has no keys here.
     pub registered: watch::Sender<Option<BTreeSet<String>>>,
 }
 
@@ -31,8 +32,8 @@ impl Fencing {
         Arc::new(containers.iter().filter(is_own).cloned().collect())
     }
 
-    /// What has to hold for the keys of the container with this short id. For one that has gone to another host meanwhile, that is
-    /// something which does not: the transaction is refused, and the next round leaves the container out.
+    /// The precondition for writing a container's keys. If it has moved to another host, the condition is
+    /// always false: the transaction fails, and the next sync skips the container.
     pub(super) fn condition(&self, short_id: &str) -> Option<Condition> {
         let never = || Condition {
             key: self.lease_pointer_key.clone(),
@@ -45,7 +46,7 @@ impl Fencing {
         is_match.then(|| fence.clone().unwrap_or_else(never))
     }
 
-    /// Tells of a lease, for as long as that lasts.
+    /// A write that records the lease's name, in a key attached to that lease.
     pub(super) fn lease_pointer_write(&self, lease: String) -> Write {
         Write::Set(SetWrite {
             key: self.lease_pointer_key.clone(),
@@ -56,7 +57,7 @@ impl Fencing {
     }
 }
 
-/// Returns when a fence has changed; never without a cluster.
+/// Waits until a fence changes. Never completes outside a cluster.
 pub(super) async fn changed(fencing: Option<&mut Fencing>) {
     if let Some(fencing) = fencing
         && fencing.fences.changed().await.is_ok()

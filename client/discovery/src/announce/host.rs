@@ -1,10 +1,10 @@
-//! What others call this host, and where they reach its engine.
+//! This host's name and the external URL of its engine.
 
 use std::net::{IpAddr, SocketAddr};
 
 use super::service_settings::key_segment_error;
 
-/// The name of this host; one that cannot be a part of a key says nothing.
+/// This host's name, or `localhost` if it is not a valid key segment.
 pub fn hostname() -> String {
     let name = nix::unistd::gethostname()
         .ok()
@@ -13,7 +13,7 @@ pub fn hostname() -> String {
         .unwrap_or_else(|| "localhost".to_owned())
 }
 
-/// Where others reach the engine's API, if it listens for them: at the name that this host advertises, or its own.
+/// The external URL of the engine's API, if it listens on a non-loopback address. Prefers the advertised host name.
 pub fn engine_url(addresses: &[SocketAddr], advertised: Option<&str>) -> Option<String> {
     let address = addresses.iter().find(|address| !address.ip().is_loopback())?;
     let port = address.port();

@@ -1,4 +1,4 @@
-//! The keys of running containers. Pure, but for the question where the host is.
+//! Computes the registration keys of running containers. No I/O except for detecting the host's address.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -7,27 +7,27 @@ use berth_wire::registration::{RegisteredPort, Registration};
 
 use super::service_settings::{InvalidServiceName, ServiceSettings};
 
-/// Length of a short id.
+/// Length of a short container ID.
 pub const SHORT_ID: usize = 12;
 
-/// The protocols that ports have.
+/// The supported port protocols.
 const PROTOCOLS: [&str; 3] = ["tcp", "udp", "sctp"];
 
-/// An address behind the default route. Nothing is sent there.
+/// An address used to look up the default route. No packet is sent to it.
 const ROUTE_PROBE_ADDRESS: &str = "192.0.2.1:9";
 
-/// One port of one container under one name.
+/// One container port, registered under one name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Instance {
-    /// The service's key, `PREFIX/NAME/PORT-PROTOCOL`.
+    /// The service's primary key, `PREFIX/NAME/PORT-PROTOCOL`.
     pub(super) key: String,
-    /// Where it stands while another one has that.
+    /// The key used while another instance holds the primary key.
     pub(super) secondary_key: String,
     /// `ip:port`
     pub(super) value: String,
-    /// The short id.
+    /// The short container ID.
     pub(super) container: String,
-    /// The name is the container's own, and not that of its service.
+    /// Whether the key uses the container's name rather than its service's.
     pub(super) own_name: bool,
 }
 
@@ -37,7 +37,7 @@ impl Instance {
     }
 }
 
-/// What the last part of a key says, `PORT-PROTOCOL` or `PORT-PROTOCOL.ID`; none for keys that are something else.
+/// Parses a key's last segment, `PORT-PROTOCOL` or `PORT-PROTOCOL.ID`; `None` for any other key.
 pub fn parse_endpoint_key(name: &str) -> Option<(u16, &str, Option<&str>)> {
     let (name, id) = match name.split_once('.') {
         Some((name, id)) => (name, Some(id)),
@@ -48,14 +48,14 @@ pub fn parse_endpoint_key(name: &str) -> Option<(u16, &str, Option<&str>)> {
     Some((port.parse().ok().filter(|_| known)?, protocol, id))
 }
 
-/// The key that one with an id stands beside; none for the key itself.
+/// The primary key for a secondary (`.ID`) key; `None` for any other key.
 pub(super) fn primary_key_of(key: &str) -> Option<&str> {
     let (_, name) = key.rsplit_once('/')?;
     let (_, _, id) = parse_endpoint_key(name)?;
     key.strip_suffix(id?)?.strip_suffix('.')
 }
 
-/// Whether a key is that of a service, which one instance leaves to another.
+/// Whether a key is a service's primary key, which is handed over between instances.
 pub(super) fn is_primary_key(key: &str) -> bool {
     let parsed = key
         .rsplit_once('/')
@@ -63,13 +63,14 @@ pub(super) fn is_primary_key(key: &str) -> bool {
     parsed.is_some_and(|(_, _, id)| id.is_none())
 }
 
-/// Whether other engines may write the key too. What they do not write is not compared before it is changed: a comparison
-/// stands in the first line of a request, and a document may be longer than that can be.
+/// Whether other engines may also write the key. Only such keys use compare-and-swap, because `prevValue`
+/// goes in the URL and a document may exceed the URL length limit.
 pub(super) fn has_multiple_writers(key: &str) -> bool {
     is_primary_key(key) || primary_key_of(key).is_some()
 }
 
-/// One for each port of each running container that can be reached, and one more where its service has another name.
+/// One instance per reachable port of each discoverable container, plus another if its service name differs
+/// from the container name.
 pub(super) fn desired_instances(
     running: &[Registration],
     prefix: &str,
@@ -105,7 +106,7 @@ pub(super) fn desired_instances(
     instances
 }
 
-/// The names of services that containers cannot be registered under.
+/// The invalid service names that containers have requested.
 pub(super) fn invalid_service_names(running: &[Registration]) -> BTreeSet<InvalidServiceName> {
     let names = running.iter().flat_map(|container| {
         let endpoints = container.endpoints.iter();
@@ -117,8 +118,8 @@ pub(super) fn invalid_service_names(running: &[Registration]) -> BTreeSet<Invali
         .collect()
 }
 
-/// Which of a key's instances is to stand in it: the container of that very name, for whoever reads the key looks for that; or
-/// else the one that stands there by the value that was written; or else one that has no place yet.
+/// Chooses the instance for a primary key. Prefers the container with that exact name, which readers expect;
+/// then the current holder; then one without a secondary key.
 pub(super) fn choose_primary<'a>(
     instances: &[&'a Instance],
     written: Option<&str>,
@@ -132,8 +133,8 @@ pub(super) fn choose_primary<'a>(
         .copied()
 }
 
-/// Where others reach the port: at the host where that is known and leads there, or at the container's own address. Or else why
-/// nobody does.
+/// The address to register for a port: the advertised host if the port is published there, otherwise the
+/// container's address. Fails with a reason if unreachable.
 pub(super) fn address(endpoint: &RegisteredPort, advertised: Option<&str>) -> Result<String, &'static str> {
     let at_host = |host: &str, port: u16| match host.parse::<Ipv6Addr>() {
         Ok(host) => format!("[{host}]:{port}"),
@@ -156,7 +157,7 @@ pub(super) fn address(endpoint: &RegisteredPort, advertised: Option<&str>) -> Re
     why_unreachable(&found).map_or(Ok(found), Err)
 }
 
-/// Why nobody else reaches an address; none if somebody may.
+/// Why an address is unreachable from other hosts; `None` if it may be reachable.
 pub fn why_unreachable(address: &str) -> Option<&'static str> {
     let (host, _) = address.rsplit_once(':')?;
     let host = host.trim_start_matches('[').trim_end_matches(']');
@@ -171,7 +172,7 @@ pub fn why_unreachable(address: &str) -> Option<&'static str> {
     }
 }
 
-/// The address by which this host speaks with others.
+/// The source address of this host's default route.
 fn default_route_address() -> Option<IpAddr> {
     let socket = UdpSocket::bind("0.0.0.0:0").ok()?;
     socket.connect(ROUTE_PROBE_ADDRESS).ok()?;

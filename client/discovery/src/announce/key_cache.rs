@@ -1,4 +1,4 @@
-//! The keys of containers as they were made last, so that a change costs what has changed.
+//! Caches each container's desired keys, so that the cost of an update is proportional to what changed.
 
 use std::collections::{BTreeMap, HashSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -11,7 +11,7 @@ use super::diff::DesiredKeys;
 use super::instances::Instance;
 use super::layouts::OwnKey;
 
-/// The keys that are to be there for one container.
+/// The desired keys of one container.
 #[derive(Debug, Default)]
 pub(super) struct ContainerKeys {
     pub(super) instances: Vec<Instance>,
@@ -25,32 +25,32 @@ impl ContainerKeys {
     }
 }
 
-/// Two keys may have the same one.
+/// Hashes a key. Collisions are possible.
 fn hash(key: &str) -> u64 {
     let mut hasher = DefaultHasher::new();
     key.hash(&mut hasher);
     hasher.finish()
 }
 
-/// The keys, and what they were made from.
+/// The desired keys, and the registrations they were built from.
 #[derive(Debug, Default)]
 pub(super) struct DesiredKeyCache {
-    /// They were made for a store that knows leases.
+    /// Whether the keys were built for a store that supports leases.
     leases: bool,
-    /// In the order of their ids.
+    /// The registrations, sorted by container ID.
     containers: Vec<Arc<Registration>>,
-    /// In the same order.
+    /// Each container's keys, in the same order as `containers`.
     keys: Vec<Arc<ContainerKeys>>,
-    /// How many containers have keys that must be made anew each time.
+    /// The number of containers whose keys must be rebuilt on every update.
     volatile: usize,
-    /// By the hash of a key and the id of a container that wants it.
+    /// Index by key hash and the ID of a container that needs the key.
     by_key: BTreeMap<(u64, Arc<str>), Arc<ContainerKeys>>,
-    /// The keys of containers that came or went since there was last nothing to decide; none if others may have changed too.
+    /// Keys of containers added or removed since the last clean sync; `None` if any key may have changed.
     changed: Option<HashSet<String>>,
 }
 
 impl DesiredKeyCache {
-    /// Follows a list, which is in the order of the ids. `make` makes the keys of a container that is new or has changed.
+    /// Updates the cache from a list sorted by ID. `build_keys` is called for new and changed containers.
     pub(super) fn update(
         &mut self,
         running: &[Arc<Registration>],
@@ -118,7 +118,7 @@ impl DesiredKeyCache {
         &self.keys
     }
 
-    /// What the next decision is about.
+    /// The desired keys that the next diff must cover.
     pub(super) fn desired(&self) -> DesiredKeys {
         let Some(changed) = &self.changed else {
             return DesiredKeys::new(self.keys.clone(), None);
@@ -132,18 +132,18 @@ impl DesiredKeyCache {
         DesiredKeys::new(affected.into_values().collect(), Some(changed.clone()))
     }
 
-    /// There is nothing to decide until a container changes.
+    /// Marks all keys as in sync until a container changes.
     pub(super) fn mark_clean(&mut self) {
         self.changed = Some(HashSet::new());
     }
 
-    /// The next decision is about all keys.
+    /// Makes the next diff cover all keys.
     pub(super) fn mark_all_dirty(&mut self) {
         self.changed = None;
     }
 }
 
-/// The places in two lists between what both begin and end with. It compares pointers and follows none.
+/// The ranges of two lists between their common prefix and common suffix. Compares pointers only.
 pub(super) fn differing_ranges<T>(one: &[Arc<T>], other: &[Arc<T>]) -> (Range<usize>, Range<usize>) {
     let is_same = |(one, other): &(&Arc<T>, &Arc<T>)| Arc::ptr_eq(one, other);
     let first = one.iter().zip(other).take_while(is_same).count();
@@ -152,7 +152,7 @@ pub(super) fn differing_ranges<T>(one: &[Arc<T>], other: &[Arc<T>]) -> (Range<us
     (first..one.len() - last, first..other.len() - last)
 }
 
-/// A port without an address of its own is reached at the host's, which changes when its routes do.
+/// A port without its own address uses the host's, which changes with the host's routes.
 fn is_volatile(container: &Registration) -> bool {
     container
         .endpoints
@@ -168,7 +168,7 @@ mod tests {
 
     use super::*;
 
-    /// `name` is its one key; one named `host` has no address of its own.
+    /// A test container whose only key is `name`. The name `host` gives it no address of its own.
     fn container(id: u32, name: &str) -> Arc<Registration> {
         Arc::new(Registration {
             container_id: format!("{id:04}"),
@@ -183,8 +183,8 @@ mod tests {
         })
     }
 
-    /// Follows the list and settles. Returns how many containers had their keys made, the changed keys, and the containers that
-    /// want those.
+    /// Updates the cache and marks it clean. Returns the number of rebuilt containers, the changed keys and
+    /// the affected containers.
     fn update_cache(cache: &mut DesiredKeyCache, running: &[Arc<Registration>]) -> (u32, String, String) {
         let count = Cell::new(0);
         cache.update(running, true, |container| {

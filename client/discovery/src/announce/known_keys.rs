@@ -1,74 +1,74 @@
-//! What this engine knows of the keys in the store: its own, and those of others that stand in their way or beside them. Pure.
+//! The announcer's cache of store keys: its own, and other writers' keys in the same directories. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ops::Bound;
 
 use super::instances::primary_key_of;
 
-/// A key that was written here.
+/// A key written by this engine.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct WrittenKey {
     pub(super) value: String,
-    /// The store's index of the write; 0 when it is not known.
+    /// The store index of the write; 0 if unknown.
     pub(super) index: u64,
-    /// The short id of the container that it is about; empty when an older engine wrote it.
+    /// The short ID of the key's container; empty if an older engine wrote it.
     pub(super) container: String,
-    /// It goes with the lease of this engine.
+    /// Whether the key is attached to this engine's lease.
     pub(super) leased: bool,
-    /// The last write was not answered: what is there has to be looked at.
+    /// Set while the last write is unacknowledged; the key must then be re-read.
     pub(super) unconfirmed: Option<UnconfirmedWrite>,
 }
 
-/// What may be there instead of the value.
+/// A write with an unknown outcome: the store may still hold the previous value.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct UnconfirmedWrite {
-    /// The value before; none if there was no key.
+    /// The previous value; `None` if the key did not exist.
     pub(super) before: Option<String>,
 }
 
-/// A key in the store, as it was listed or told.
+/// A key's state from a listing or watch event.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct StoredKey {
     pub(super) value: String,
-    /// The store's index of its last change.
+    /// The key's `modifiedIndex`.
     pub(super) index: u64,
 }
 
-/// All that is known.
+/// The announcer's view of the keys in the store.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct KnownKeys {
     pub(super) ours: BTreeMap<String, WrittenKey>,
-    /// Keys that others hold, in directories where this engine has or wants one.
+    /// Other writers' keys, in directories where this engine has or needs a key.
     pub(super) others: BTreeMap<String, StoredKey>,
-    /// Keys that the store refuses for another reason than their value. They are tried again in the next period.
+    /// Keys that the store rejected for a reason other than a failed comparison. Retried at the next refresh.
     pub(super) refused: BTreeSet<String>,
-    /// Whether keys hang on a lease; else each has a time to live of its own.
+    /// Whether keys are attached to a lease; otherwise each has its own TTL.
     pub(super) leases: bool,
 }
 
-/// The change of one key.
+/// A change to one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Write {
     pub(super) key: String,
-    /// What has to be there; none: no key.
+    /// The expected current value; `None` if the key must not exist.
     pub(super) from: Option<String>,
-    /// What is there then; none: no key. The same value again hangs the key on the lease.
+    /// The new value; `None` deletes the key. Rewriting the same value attaches the key to the lease.
     pub(super) to: Option<String>,
-    /// The short id of the container that the key is about then; none when it is left to another host.
+    /// The short ID of the key's container after the write; `None` if the key is handed to another host.
     pub(super) container: Option<String>,
 }
 
-/// A key as it was known before a write.
+/// A key's cached state before a write, for rollback.
 #[derive(Debug)]
 #[must_use]
 pub(super) struct Undo(String, Option<WrittenKey>);
 
-/// The directory of a key.
+/// The parent directory of a key.
 pub(super) fn directory_of(key: &str) -> &str {
     key.rsplit_once('/').map_or("", |(directory, _)| directory)
 }
 
-/// A key itself, or those below it where it is a directory.
+/// The entry for `key` and all entries below it.
 fn subtree<'a, T>(keys: &'a BTreeMap<String, T>, key: &'a str) -> impl Iterator<Item = (&'a String, &'a T)> {
     let is_below = move |found: &str| {
         found
@@ -81,19 +81,19 @@ fn subtree<'a, T>(keys: &'a BTreeMap<String, T>, key: &'a str) -> impl Iterator<
         .filter(move |(found, _)| is_below(found))
 }
 
-/// The part of a key below a directory; none if it is elsewhere, or hidden from who lists the directory.
+/// A key's path relative to a directory; `None` if it is outside it or hidden from its listing.
 fn listed_below<'a>(directory: &str, key: &'a str) -> Option<&'a str> {
     let below = key.strip_prefix(directory)?.strip_prefix('/')?;
     (!below.starts_with('_') && !below.contains("/_")).then_some(below)
 }
 
 impl KnownKeys {
-    /// The value of a key that was written here.
+    /// The value of a key written by this engine.
     pub(super) fn value(&self, key: &str) -> Option<&str> {
         self.ours.get(key).map(|ours| ours.value.as_str())
     }
 
-    /// The write was carried out, at this index of the store.
+    /// Records a successful write at the given store index.
     pub(super) fn confirm(&mut self, write: &Write, index: u64) {
         self.others.remove(&write.key);
         match (&write.to, &write.container) {
@@ -118,12 +118,12 @@ impl KnownKeys {
         }
     }
 
-    /// The write is sent, and whether it is carried out is unknown until an answer comes. Returns what was known before.
+    /// Marks a write as sent but unacknowledged. Returns the previous state, for rollback.
     pub(super) fn mark_unconfirmed(&mut self, write: &Write) -> Undo {
         let undo = Undo(write.key.clone(), self.ours.get(&write.key).cloned());
         let written = write.to.as_ref().zip(write.container.as_ref());
         let Some((value, container)) = written else {
-            // Removed, or left to others: it is still ours if that did not happen.
+            // A delete or handover: the key is still ours if the write was not applied.
             if let Some(ours) = self.ours.get_mut(&write.key) {
                 ours.unconfirmed = Some(UnconfirmedWrite::default());
             }
@@ -133,7 +133,7 @@ impl KnownKeys {
             value: value.clone(),
             index: 0,
             container: container.clone(),
-            // To hang it there once more does no harm.
+            // Assume not attached; attaching it to the lease again is harmless.
             leased: false,
             unconfirmed: Some(UnconfirmedWrite {
                 before: write.from.clone(),
@@ -143,7 +143,7 @@ impl KnownKeys {
         undo
     }
 
-    /// The write was refused.
+    /// Rolls back the cache after a rejected write.
     pub(super) fn undo(&mut self, Undo(key, ours): Undo) {
         match ours {
             Some(ours) => drop(self.ours.insert(key, ours)),
@@ -151,30 +151,29 @@ impl KnownKeys {
         }
     }
 
-    /// Whether a key of this engine is in a directory.
+    /// Whether this engine has a key in the directory.
     pub(super) fn has_own_key_in(&self, directory: &str) -> bool {
         subtree(&self.ours, directory).next().is_some()
     }
 
-    /// The directories of all keys.
+    /// The parent directories of all cached keys.
     pub(super) fn directories(&self) -> BTreeSet<String> {
         let keys = self.ours.keys().chain(self.others.keys());
         keys.map(|key| directory_of(key).to_owned()).collect()
     }
 
-    /// Directories of keys that have to be looked at.
+    /// The directories with unconfirmed writes, which must be re-read.
     pub(super) fn unconfirmed_directories(&self) -> BTreeSet<String> {
         let doubtful = self.ours.iter().filter(|(_, ours)| ours.unconfirmed.is_some());
         doubtful.map(|(key, _)| directory_of(key).to_owned()).collect()
     }
 
-    /// Keys that hung on a lease that has ended are gone, or somebody else's.
+    /// Forgets the keys attached to an expired lease: they were deleted or now belong to another writer.
     pub(super) fn on_lease_expired(&mut self) {
         self.ours.retain(|_, ours| !ours.leased);
     }
 
-    /// A directory was listed with all levels below it.
-    /// Returns the keys that were written here and are gone.
+    /// Updates the cache from a recursive directory listing. Returns this engine's keys that no longer exist.
     pub(super) fn apply_listing(
         &mut self,
         directory: &str,
@@ -216,7 +215,7 @@ impl KnownKeys {
         missing
     }
 
-    /// Another host left the service's key to an instance of this one, which stood beside it.
+    /// Detects secondary keys of ours that another host has promoted to the primary key.
     fn detect_promotions(&mut self, directory: &str, found: &BTreeMap<String, StoredKey>) {
         let promoted = |(key, ours): (&String, &WrittenKey)| {
             let primary = primary_key_of(key).filter(|_| listed_below(directory, key).is_some())?;
@@ -229,14 +228,14 @@ impl KnownKeys {
         }
     }
 
-    /// What stood beside a service's key stands in it now.
+    /// Records that one of our secondary keys has become the primary key.
     fn promote(&mut self, secondary_key: &str) {
         let Some(primary) = primary_key_of(secondary_key).filter(|primary| !self.ours.contains_key(*primary))
         else {
             return;
         };
         if let Some(mut ours) = self.ours.remove(secondary_key) {
-            // Whoever left it gave it a time of its own.
+            // The previous owner wrote the key with a plain TTL, not our lease.
             ours.leased = false;
             ours.unconfirmed = None;
             let found = self.others.remove(primary);
@@ -245,8 +244,7 @@ impl KnownKeys {
         }
     }
 
-    /// A watch told of a change: what a key is now, or that it has gone. It may be older than what is known. True when there is
-    /// something to do.
+    /// Applies a watch event, which may be stale; `None` means deleted. Returns true if reconciliation is needed.
     pub(super) fn apply_event(&mut self, key: &str, index: u64, value: Option<&str>) -> bool {
         let Some(value) = value else {
             return self.apply_delete_event(key, index);
@@ -295,7 +293,7 @@ impl KnownKeys {
         !gone.is_empty()
     }
 
-    /// Forgets keys of others in directories where this engine has none and wants none.
+    /// Evicts other writers' keys from directories where this engine neither has nor needs a key.
     pub(super) fn prune(&mut self, desired: &HashSet<&str>) {
         let ours = self.ours.keys().map(String::as_str);
         let directories: BTreeSet<String> = ours

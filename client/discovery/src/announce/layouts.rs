@@ -1,5 +1,4 @@
-//! Further ways to write where containers are, for programs that read them. Each key has the id of its container, so that nobody
-//! else writes it.
+//! Additional key layouts for third-party consumers. Each key contains its container's ID, so it has a single writer.
 
 use std::collections::BTreeMap;
 
@@ -11,22 +10,22 @@ use super::metadata::InstanceMetadata;
 use super::service_settings::ServiceSettings;
 use crate::layout::RegistryLayout;
 
-/// Where SkyDNS looks for the names of its usual domain, `skydns.local`.
+/// SkyDNS's key prefix for its default domain, `skydns.local`.
 pub(super) const SKYDNS: &str = "/skydns/local/skydns";
 
-/// Longest label of a name in DNS.
+/// Maximum length of a DNS label.
 const MAX_DNS_LABEL_LEN: usize = 63;
 
-/// What the keys of all containers have in common.
+/// Host-wide settings used to build every container's keys.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct HostSettings<'a> {
     pub(super) prefix: &'a str,
     pub(super) advertised: Option<&'a str>,
     /// The name of this host.
     pub(super) hostname: &'a str,
-    /// The URL of the engine's own API; empty if it does not listen for others.
+    /// The URL of the engine's API; empty if it is not exposed to other hosts.
     pub(super) engine: &'a str,
-    /// The name of the network with the engine's bridges; empty where there is no engine.
+    /// Identifies the network that holds the engine's bridges; empty without an engine.
     pub(super) network: &'a str,
 }
 
@@ -39,7 +38,7 @@ pub(super) struct OwnKey {
     pub(super) container: String,
 }
 
-/// The value of the layout `json`.
+/// A value in the `json` layout.
 #[derive(Debug, Serialize)]
 struct Document<'a> {
     service: &'a str,
@@ -52,17 +51,17 @@ struct Document<'a> {
     attributes: BTreeMap<String, &'a str>,
 }
 
-/// The value of the layout `skydns`.
+/// A value in the `skydns` layout.
 #[derive(Debug, Serialize)]
 struct SkydnsRecord<'a> {
     host: &'a str,
     port: u16,
 }
 
-/// One port that can be reached.
+/// A reachable container port.
 pub(super) struct ReachablePort<'a> {
     pub(super) container: &'a Registration,
-    /// The short id.
+    /// The short container ID.
     pub(super) id: &'a str,
     pub(super) endpoint: &'a RegisteredPort,
     pub(super) settings: ServiceSettings<'a>,
@@ -70,7 +69,7 @@ pub(super) struct ReachablePort<'a> {
     pub(super) address: String,
 }
 
-/// The keys of running containers in these layouts; `plain` has none of this kind.
+/// The single-writer keys of running containers in the given layouts. The `plain` layout has none.
 pub(super) fn own_keys(
     running: &[Registration],
     layouts: &[RegistryLayout],
@@ -90,7 +89,7 @@ pub(super) fn own_keys(
         .collect()
 }
 
-/// The keys of running containers in the keyspace of v3: those that CoreDNS and traefik 2 and 3 read.
+/// The v3 keys of running containers, which CoreDNS and Traefik 2 and 3 read.
 pub(super) fn v3_keys(
     running: &[Registration],
     layouts: &[RegistryLayout],
@@ -138,13 +137,13 @@ impl<'a> ReachablePort<'a> {
         })
     }
 
-    /// The name of the service, or else the container's own.
+    /// The service name, or else the container name.
     pub(super) fn service(&self) -> &'a str {
         let service = self.settings.name().ok().flatten();
         service.unwrap_or(&self.container.name)
     }
 
-    /// Names the port among all, as a label of DNS.
+    /// A unique name for this container port that is a valid DNS label.
     pub(super) fn label(&self) -> String {
         format!("{}-{}-{}", self.id, self.endpoint.port, self.endpoint.protocol)
     }
@@ -157,7 +156,8 @@ impl<'a> ReachablePort<'a> {
         }
     }
 
-    /// `PREFIX/_json/SERVICE/ID-PORT-PROTOCOL`: hidden, so that who lists or watches the prefix sees each container once.
+    /// `PREFIX/_json/SERVICE/ID-PORT-PROTOCOL`. Hidden, so that listings and watches of the prefix show each
+    /// container only once.
     fn json(&self, prefix: &str) -> Option<OwnKey> {
         let texts = InstanceMetadata::from_settings(&self.settings);
         let document = Document {
@@ -174,7 +174,7 @@ impl<'a> ReachablePort<'a> {
         Some(self.key(key, serde_json::to_string(&document).ok()?))
     }
 
-    /// `/skydns/local/skydns/SERVICE/ID-PORT-PROTOCOL`, which SkyDNS and CoreDNS answer as `SERVICE.skydns.local`.
+    /// `/skydns/local/skydns/SERVICE/ID-PORT-PROTOCOL`, which SkyDNS and CoreDNS serve as `SERVICE.skydns.local`.
     fn skydns(&self) -> Option<OwnKey> {
         let (host, port) = self.address.rsplit_once(':')?;
         let record = SkydnsRecord {
@@ -185,7 +185,7 @@ impl<'a> ReachablePort<'a> {
         Some(self.key(key, serde_json::to_string(&record).ok()?))
     }
 
-    /// `PREFIX/SERVICE/HOST:ID:PORT`, with `:udp` behind it for that protocol.
+    /// `PREFIX/SERVICE/HOST:ID:PORT`, with a `:udp` suffix for UDP.
     fn registrator(&self, host_settings: HostSettings<'_>) -> OwnKey {
         let RegisteredPort { port, protocol, .. } = self.endpoint;
         let protocol = if protocol == "tcp" {
@@ -200,7 +200,7 @@ impl<'a> ReachablePort<'a> {
     }
 }
 
-/// A name as SkyDNS can be asked for it: in small letters, and with a dash for whatever no host's name has.
+/// Converts a name to a DNS label for SkyDNS: lower case, with invalid characters replaced by dashes.
 pub(super) fn dns_label(name: &str) -> String {
     let letters = name.chars().take(MAX_DNS_LABEL_LEN).map(|letter| match letter {
         '_' => '_',

@@ -1,29 +1,30 @@
-//! Tags and attributes as documents have them. Users write them, and every member of the store keeps them, so there are bounds.
+//! Tags and attributes of instance documents. They are size-limited because they are user input replicated to
+//! every store member.
 
 use std::collections::BTreeMap;
 
 use super::service_settings::ServiceSettings;
 
-/// Longest tag or value of an attribute, in bytes. A longer one is left out.
+/// Maximum size of a tag or attribute value, in bytes. Larger ones are omitted.
 const MAX_ENTRY_BYTES: usize = 16 << 10;
 
-/// Tags and attributes of one document together, in bytes. The longest are left out, so that the rest fits.
+/// Maximum total size of a document's tags and attributes, in bytes. The largest are omitted until the rest fit.
 const MAX_TOTAL_BYTES: usize = 64 << 10;
 
-/// What of a text that is left out is shown, in characters.
+/// Number of characters of an omitted tag that the warning quotes.
 const PREVIEW_CHARS: usize = 20;
 
-/// What a document says of an instance beside its places.
+/// The tags and attributes of an instance document.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct InstanceMetadata<'a> {
     pub(super) tags: Vec<String>,
     pub(super) attributes: BTreeMap<String, &'a str>,
-    /// What is left out, in words.
+    /// One warning per omitted tag or attribute.
     pub(super) omitted: Vec<String>,
 }
 
 impl<'a> InstanceMetadata<'a> {
-    /// Those of a port, without what is too long.
+    /// Collects a port's tags and attributes, omitting those over the size limits.
     pub(super) fn from_settings(settings: &ServiceSettings<'a>) -> Self {
         let (tags, attributes) = (settings.tags(), settings.attributes());
         let lengths = tags.iter().map(String::len);
@@ -55,7 +56,7 @@ impl<'a> InstanceMetadata<'a> {
     }
 }
 
-/// Which of texts with these lengths are kept: of too many the shortest.
+/// Returns for each entry length whether it fits the limits. Shorter entries take priority.
 fn within_limits(lengths: &[usize]) -> Vec<bool> {
     let mut shortest_first: Vec<usize> = (0..lengths.len()).collect();
     shortest_first.sort_by_key(|at| lengths[*at]);
@@ -93,7 +94,7 @@ mod tests {
             texts(&[tags.clone(), rule, variable("CERT", 17 << 10)]),
             (3, warning.to_owned())
         );
-        // Together they are too many, and one of them goes.
+        // The total exceeds the limit, so one attribute is omitted.
         let mut many: Vec<_> = (0..8).map(|at| variable(&format!("A{at}"), 9 << 10)).collect();
         many.push(tags);
         let (kept, warning) = texts(&many);

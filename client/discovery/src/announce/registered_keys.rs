@@ -1,4 +1,5 @@
-//! What this engine has written into the store, kept in a file over its restarts. A process that nobody follows keeps no file.
+//! A state file of the keys this engine has written, so that they are recognized after a restart. Processes
+//! without a successor keep no file.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -10,21 +11,21 @@ use serde::{Deserialize, Serialize};
 
 use super::known_keys::{KnownKeys, UnconfirmedWrite, WrittenKey};
 
-/// The version of the file's format. Older engines read `version` and `keys` and leave out the rest.
+/// The file format version. Older engines read only `version` and `keys`.
 const VERSION: u32 = 1;
 
-/// Where the leases of engines are.
+/// Key prefix of the engines' leases.
 pub(super) const LEASES: &str = "/_berth/leases";
 
-/// The key that all keys of this engine hang on.
+/// The lease key that all of this engine's keys are attached to.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Lease {
-    /// Names this data directory among all, at random. Names of hosts are not unique.
+    /// A random ID of this data directory, because host names are not unique.
     host: String,
-    /// Tells this holder from whoever had the lease before, or has it by now.
+    /// A random token that distinguishes this lease holder from earlier and later ones.
     pub(super) value: String,
-    /// What it had until the last change, which may not have been carried out.
+    /// The token before the last rotation, whose write may not have been applied.
     before: String,
 }
 
@@ -40,7 +41,7 @@ struct StateFile {
     details: BTreeMap<String, KeyDetails>,
 }
 
-/// The same to write.
+/// A borrowed form of the state file, for serialization.
 #[derive(Serialize)]
 struct StateFileRef<'a> {
     version: u32,
@@ -50,7 +51,7 @@ struct StateFileRef<'a> {
     details: BTreeMap<&'a str, KeyDetails>,
 }
 
-/// What newer engines know of a key.
+/// Per-key metadata that only newer engines store.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct KeyDetails {
@@ -63,53 +64,54 @@ struct KeyDetails {
     before: Option<String>,
 }
 
-/// A line of the journal beside the file: what has become of a key since the file was written.
+/// A journal entry: a change to one key since the state file was last written.
 #[derive(Debug, Serialize, Deserialize)]
 struct JournalEntry {
-    /// Which file it goes with.
+    /// The generation of the state file that this entry applies to.
     saves: u64,
     key: String,
-    /// None for a key that is no longer known.
+    /// `None` if the key was removed.
     value: Option<String>,
     #[serde(flatten)]
     details: KeyDetails,
 }
 
-/// The file, and the lease that is named in it.
+/// The persisted list of registered keys, and their lease.
 #[derive(Debug)]
 pub struct RegisteredKeys {
-    /// None for a process that nobody follows: what it leaves goes with its lease.
+    /// `None` if nothing is persisted; leftover keys then expire with the lease.
     path: Option<PathBuf>,
     pub(super) lease: Lease,
     keys: BTreeMap<String, WrittenKey>,
-    /// How often the file was written.
+    /// The file's generation: how many times it has been written.
     saves: u64,
 }
 
 impl Lease {
-    /// Its key in the store.
+    /// The lease's key in the store.
     pub(super) fn key(&self) -> String {
         format!("{LEASES}/{}", self.host)
     }
 
-    /// The id of the engine's lease in v3, by which the next engine on the same data finds it; none before the first key.
+    /// The engine's v3 lease ID, stable across restarts on the same data directory. `None` before the first
+    /// key is written.
     pub(super) fn v3_id(&self) -> Option<i64> {
         let bits = i64::from_str_radix(self.host.get(..15)?, 16).ok()?;
         Some(bits | 1 << 60)
     }
 
-    /// Whether a value is one that was written here.
+    /// Whether a lease token was written by this engine.
     pub(super) fn is_own(&self, value: &str) -> bool {
         !value.is_empty() && (value == self.value || value == self.before)
     }
 
-    /// Goes on with a new value in the place of the one that is there, if one is.
+    /// Generates a new token to replace `stored`, the one currently in the store, if any.
     pub(super) fn rotate_token(&mut self, stored: Option<&str>) -> io::Result<()> {
         if self.host.is_empty() {
             self.host = random()?;
         }
         if stored == Some(self.before.as_str()) {
-            // The last change was not carried out, and may still be: it is the same once more.
+            // The last rotation has not been applied but may still be in flight, so retry with the same token.
             return Ok(());
         }
         let last = std::mem::replace(&mut self.value, random()?);
@@ -117,13 +119,13 @@ impl Lease {
         Ok(())
     }
 
-    /// Somebody else has the lease: a copy of this data directory on another host. This one goes on under a new name.
+    /// Resets the lease identity, because a copy of this data directory on another host holds the lease.
     pub(super) fn reset_identity(&mut self) {
         *self = Self::default();
     }
 }
 
-/// 128 bits that nobody else has.
+/// A random 128-bit ID in hex.
 fn random() -> io::Result<String> {
     let mut bytes = [0; 16];
     File::open("/dev/urandom")?.read_exact(&mut bytes)?;
@@ -151,7 +153,7 @@ impl KeyDetails {
     }
 }
 
-/// The journal beside a file. Engines that do not know it leave it alone, and lose what it has.
+/// The path of the state file's journal. Older engines ignore it and miss its entries.
 fn journal(path: &Path) -> PathBuf {
     path.with_extension("journal")
 }
@@ -167,7 +169,7 @@ fn append(path: &Path, lines: impl Iterator<Item = JournalEntry>) -> io::Result<
 }
 
 impl RegisteredKeys {
-    /// An empty list that ends with the process.
+    /// An empty list that is not persisted.
     pub fn in_memory() -> Self {
         Self {
             path: None,
@@ -177,7 +179,7 @@ impl RegisteredKeys {
         }
     }
 
-    /// Opens the list at `path`; there is none before the first key.
+    /// Opens the state file at `path`, which does not exist until the first key is written.
     pub fn open(path: &Path) -> anyhow::Result<Self> {
         let mut registered = Self {
             path: Some(path.to_owned()),
@@ -189,10 +191,10 @@ impl RegisteredKeys {
         };
         let document: StateFile = match serde_json::from_slice(&bytes) {
             Ok(document) => document,
-            // Nobody has waited for the disk, so a power cut may have taken it.
+            // The file is not fsynced, so a power failure can corrupt it.
             Err(error) => {
                 let path = path.display();
-                tracing::warn!(%path, %error, "the list of registered keys is damaged: keys of what has ended since go by their time to live");
+                tracing::warn!(%path, %error, "the list of registered keys is damaged: stale keys will expire by TTL");
                 return Ok(registered);
             }
         };
@@ -215,7 +217,7 @@ impl RegisteredKeys {
         Ok(registered)
     }
 
-    /// What is after the first line that cannot be read was lost with the power.
+    /// Replays the journal up to the first unparsable line, which indicates a write torn by a power failure.
     fn read_journal(&mut self, path: &Path) {
         let text = fs::read(journal(path)).unwrap_or_default();
         let lines = text.split(|byte| *byte == b'\n');
@@ -228,12 +230,12 @@ impl RegisteredKeys {
         }
     }
 
-    /// What the last engine had written.
+    /// Takes the keys that the previous engine process wrote.
     pub(super) fn take(&mut self) -> BTreeMap<String, WrittenKey> {
         std::mem::take(&mut self.keys)
     }
 
-    /// A list that cannot be kept costs a stale key its time to live at most, so the engine goes on.
+    /// Saves the state file. A failure is only logged: at worst a stale key remains until its TTL expires.
     pub(super) fn save(&mut self, known: &KnownKeys) {
         let Some(path) = self.path.clone() else { return };
         if let Err(error) = self.write(&path, known) {
@@ -241,7 +243,7 @@ impl RegisteredKeys {
         }
     }
 
-    /// Notes these keys as they are known now, without all others. The next [`Self::save`] has them, too.
+    /// Appends these keys' current state to the journal. The next [`Self::save`] includes them too.
     pub(super) fn append_to_journal<'a>(&self, known: &KnownKeys, keys: impl Iterator<Item = &'a str>) {
         let Some(path) = &self.path else { return };
         let lines = keys.map(|key| {
@@ -290,7 +292,7 @@ mod tests {
 
     #[test]
     fn reopen_replays_journal() {
-        let directory = tempfile::tempdir().expect("a folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("registered.json");
         let ours = |value: &str| WrittenKey {
             value: value.to_owned(),
@@ -310,7 +312,7 @@ mod tests {
         registered.append_to_journal(&known, ["/a", "/b", "/c"].into_iter());
         let open = || RegisteredKeys::open(&path).expect("a list").take();
         assert_eq!(open(), known.ours);
-        // A line that a power cut has torn, and lines of an earlier file.
+        // A line torn by a power failure, then journal entries from an earlier generation.
         let lines = fs::read(journal(&path)).expect("lines");
         fs::write(journal(&path), &lines[..lines.len() - 5]).expect("less");
         assert!(!open().contains_key("/c"));

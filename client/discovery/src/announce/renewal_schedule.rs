@@ -1,18 +1,17 @@
-//! When an engine renews what it has registered.
+//! Schedules the renewal of an engine's registrations.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Who renews more often does so at its own time: a second would be much of it.
+/// Shorter renewal periods are not aligned to the clock, because one second would be a large part of them.
 const MIN_ALIGNED_PERIOD: Duration = Duration::from_secs(3);
 
-/// The hosts of a cluster renew their own leases at whole multiples of this.
+/// Cluster hosts renew their own leases at wall-clock multiples of this interval.
 pub const LEASE_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(3);
 
-/// How long to wait of the time that is `left`. The renewals of all hosts come at whole seconds of the clock, or at whole beats, less
-/// than a third of the period early: what reaches a store together is written together, which costs it a fraction of as many writes
-/// one by one.
+/// Shortens the delay `left`, by less than a third of the period, so that all hosts renew on the same
+/// wall-clock second or heartbeat. The store batches simultaneous writes, which is much cheaper.
 pub(super) fn aligned_delay(left: Duration, period: Duration) -> Duration {
-    // A clock before 1970 is as good as any.
+    // Treat a clock before 1970 as zero; it only affects alignment.
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     if period < MIN_ALIGNED_PERIOD {
         left
@@ -37,7 +36,7 @@ mod tests {
         let millis = Duration::from_millis;
         assert_eq!(rounded(millis(10_000), millis(5_700), 1), millis(9_300));
         assert_eq!(rounded(millis(9_999), millis(15_003), 1), millis(9_997));
-        // The whole second that it was for has just begun.
+        // The target second has just started.
         assert_eq!(rounded(millis(2), millis(25_001), 1), Duration::ZERO);
         assert_eq!(rounded(Duration::ZERO, millis(25_001), 1), Duration::ZERO);
         assert_eq!(rounded(millis(10_000), millis(6_020), 3), millis(8_980));

@@ -1,4 +1,4 @@
-//! How the announcer learns what is in the store: by listings, and by the events of others.
+//! Keeps the announcer's key cache in sync with the store, through listings and watch events.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,14 +12,14 @@ use super::{Announcer, StoreUnavailable, WriteMode};
 use crate::error_codes::KEY_NOT_FOUND;
 use crate::follow::EventOrGap;
 
-/// Pause before the next try to hear of changes when one has failed.
+/// Delay before retrying a failed watch.
 const WATCH_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Directories that are looked at in each period, in turn: what is deleted by hand comes back.
+/// Number of directories re-listed per refresh interval, round-robin, so that manually deleted keys are restored.
 const RESYNC_BATCH_SIZE: usize = 10;
 
 impl Announcer {
-    /// Looks at the next few directories with keys of this engine, or with such that stand in their way.
+    /// Re-lists the next batch of directories that hold this engine's keys or conflicting ones.
     async fn resync_next_batch(&mut self) -> Result<(), StoreUnavailable> {
         let directories = self.known.directories();
         let next = directories.iter().filter(|name| **name > self.resync_cursor);
@@ -32,19 +32,20 @@ impl Announcer {
         Ok(())
     }
 
-    /// Learns what stands in the way of a write.
+    /// Re-lists a key's directory after a write conflict.
     pub(super) async fn resync_after_conflict(&mut self, key: &str) -> Result<(), StoreUnavailable> {
         if self.resync_directory(directory_of(key)).await? == 0 {
-            // Who may not read would try for ever.
+            // Without read permission, the write would be retried forever.
             self.known.refused.insert(key.to_owned());
         }
         Ok(())
     }
 
-    /// Learns what is below a directory, and returns the index of the store; 0 when it may not be read.
+    /// Lists a directory into the cache. Returns the store index, or 0 if reading is denied.
     pub(super) async fn resync_directory(&mut self, directory: &str) -> Result<u64, StoreUnavailable> {
         self.key_cache.mark_all_dirty();
-        // A member that lags may lack a key of this engine, which would then be forgotten and never removed.
+        // Use a quorum read: a lagging member may lack one of our keys, which would then be forgotten and
+        // never deleted.
         let options = GetOptions {
             recursive: true,
             quorum: true,
@@ -62,17 +63,18 @@ impl Announcer {
             }) => index,
             Err(error) => return self.handle_write_error(directory, error).map(|()| 0),
         };
-        // Keys that have expired, as during a power cut, leave their directories behind.
+        // Keys that expired, for example during a power failure, leave empty directories.
         let expired = self.known.apply_listing(directory, &found);
         self.emptied
             .extend(expired.iter().map(|key| directory_of(key).to_owned()));
         Ok(index)
     }
 
-    /// Returns when somebody else did something about which there is something to do.
+    /// Waits until a change by another writer requires reconciliation.
     pub(super) async fn wait_for_external_change(&mut self) {
         if self.write_mode == WriteMode::SingleWrites {
-            // Each write has the whole list written: its answer may, too.
+            // In this mode every write already saves the whole state file, so saving again after the response
+            // is affordable.
             self.save_confirmed_writes();
         }
         self.remove_empty_directories().await;
@@ -88,7 +90,7 @@ impl Announcer {
                 Ok(EventOrGap::Resumed) => false,
                 Ok(EventOrGap::Gap(why)) => {
                     tracing::debug!(why, "changes of keys were missed");
-                    // The next round begins with a look at everything.
+                    // Make the next reconciliation start with a full listing.
                     self.write_mode = WriteMode::Unknown;
                     true
                 }
@@ -104,12 +106,12 @@ impl Announcer {
         std::future::pending().await
     }
 
-    /// A key has another value, or is gone. True when there is something to do.
+    /// Handles a watch event. Returns true if reconciliation is needed.
     fn handle_event(&mut self, event: Event) -> bool {
         let node = event.node;
         let is_gone = matches!(event.action.as_str(), "delete" | "expire" | "compareAndDelete");
         let value = node.value.filter(|_| !is_gone && !node.dir);
-        // A new directory says nothing of keys.
+        // Creating a directory does not affect any key.
         let needs_reconcile = (is_gone || value.is_some())
             && self
                 .known
@@ -121,7 +123,7 @@ impl Announcer {
     }
 }
 
-/// All files at and below a node.
+/// Collects all leaf keys at and below a node.
 fn collect(node: Node, found: &mut BTreeMap<String, StoredKey>) {
     if let Some(value) = node.value.filter(|_| !node.dir) {
         let index = node.modified_index;

@@ -1,4 +1,4 @@
-//! What a container's variables and labels say about how it is found: `SERVICE_*`, and the names of services that labels give.
+//! A container's service discovery settings, from `SERVICE_*` variables and labels.
 
 use std::collections::BTreeMap;
 
@@ -7,32 +7,32 @@ use berth_wire::registration::Registration;
 /// The label with the name of the service.
 const SERVICE_LABEL: &str = "berth.service";
 
-/// The label by which docker-compose names the service.
+/// docker-compose's service name label.
 const COMPOSE_SERVICE_LABEL: &str = "com.docker.compose.service";
 
-/// The label by which docker-compose names the project: a tag, since services of several projects may have one name.
+/// docker-compose's project label. It becomes a tag, because projects may share service names.
 const COMPOSE_PROJECT_LABEL: &str = "com.docker.compose.project";
 
-/// The label of a container that docker-compose made for one command: it does not serve what its service does.
+/// Label of a `docker-compose run` container, which is not an instance of its service.
 const COMPOSE_ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
 
-/// The label by which traefik itself takes the rule from containers.
+/// Traefik's own container label for a routing rule.
 const TRAEFIK_RULE_LABEL: &str = "traefik.frontend.rule";
 
-/// Settings that have a meaning, and are no attributes.
+/// Reserved `SERVICE_*` settings, which do not become attributes.
 const RESERVED_SETTINGS: [&str; 4] = ["name", "tags", "ignore", "id"];
 
-/// Longest name of a service in bytes; as in file systems, to which such names are often copied.
+/// Maximum service name length. It matches the file name limit, since service names often become file names.
 const MAX_NAME_BYTES: usize = 255;
 
-/// What is said about one port of a container.
+/// The service settings for one port of a container.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ServiceSettings<'a> {
     container: &'a Registration,
     port: u16,
 }
 
-/// The name of a service that cannot be a part of a key.
+/// A service name that is not a valid key segment.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct InvalidServiceName {
     pub(super) container_id: String,
@@ -45,7 +45,7 @@ impl<'a> ServiceSettings<'a> {
         Self { container, port }
     }
 
-    /// Whether the port is to be found nowhere.
+    /// Whether `SERVICE_IGNORE` excludes the port from discovery.
     pub(super) fn is_ignored(&self) -> bool {
         let [per_port, for_all_ports] = self.port_and_container_setting("IGNORE");
         [per_port, for_all_ports]
@@ -71,7 +71,8 @@ impl<'a> ServiceSettings<'a> {
         }
     }
 
-    /// The name that registrator gives the service: without one for the port, all ports of a container have names of their own.
+    /// The service name as registrator derives it. Without a per-port name, a container with several ports
+    /// gets a `-PORT` suffix.
     pub(super) fn registrator_name(&self) -> String {
         let usable = |name: &&str| key_segment_error(name).is_none();
         let [per_port, for_all_ports] = self
@@ -90,7 +91,7 @@ impl<'a> ServiceSettings<'a> {
         }
     }
 
-    /// The rule by which traefik sends requests here, if the container asks for that.
+    /// The container's Traefik routing rule, if it has one.
     pub(super) fn traefik_rule(&self) -> Option<&'a str> {
         let [per_port, for_all_ports] = self.port_and_container_setting("TRAEFIK_RULE");
         per_port
@@ -98,7 +99,8 @@ impl<'a> ServiceSettings<'a> {
             .or_else(|| self.label(TRAEFIK_RULE_LABEL))
     }
 
-    /// The list `TAGS`: separated by commas, those behind a backslash excepted. The project of a docker-compose service is one more.
+    /// Parses `SERVICE_TAGS`: comma-separated, with `\,` for a literal comma. The Compose project name is
+    /// added as a tag.
     pub(super) fn tags(&self) -> Vec<String> {
         let [per_port, for_all_ports] = self.port_and_container_setting("TAGS");
         let mut tags = vec![String::new()];
@@ -123,10 +125,10 @@ impl<'a> ServiceSettings<'a> {
         tags
     }
 
-    /// All other settings by their words in small letters; those for the port count before those for all.
+    /// All other `SERVICE_*` settings, keyed by lower-case name. Per-port settings override container-wide ones.
     pub(super) fn attributes(&self) -> BTreeMap<String, &'a str> {
         let (mut for_all_ports, mut per_port) = (BTreeMap::new(), BTreeMap::new());
-        // The environment comes last, and counts.
+        // Environment variables come last, so they override labels.
         for (name, value) in self
             .container
             .labels
@@ -153,7 +155,7 @@ impl<'a> ServiceSettings<'a> {
         for_all_ports
     }
 
-    /// `SERVICE_<port>_WORD` and `SERVICE_WORD`.
+    /// The values of `SERVICE_<port>_<setting>` and `SERVICE_<setting>`.
     fn port_and_container_setting(&self, setting: &str) -> [Option<&'a str>; 2] {
         [
             self.setting(&format!("SERVICE_{}_{setting}", self.port)),
@@ -161,7 +163,7 @@ impl<'a> ServiceSettings<'a> {
         ]
     }
 
-    /// Of the environment, or else of the labels.
+    /// Looks up a setting in the environment, then in the labels.
     fn setting(&self, name: &str) -> Option<&'a str> {
         let variable = self.container.service_variables.get(name);
         variable.map(String::as_str).or_else(|| self.label(name))
@@ -171,8 +173,8 @@ impl<'a> ServiceSettings<'a> {
         self.container.labels.get(name).map(String::as_str)
     }
 
-    /// Compose also labels the images that it builds, and every container of such an image inherits that. Only the containers that
-    /// Compose creates say whether they are one-offs.
+    /// A Compose label, unless inherited from an image that Compose built. Only containers created by Compose
+    /// have the one-off label.
     fn compose_label(&self, name: &str) -> Option<&'a str> {
         let is_inherited =
             self.label("com.docker.compose.version").is_some() && self.label(COMPOSE_ONE_OFF_LABEL).is_none();
@@ -186,7 +188,7 @@ impl<'a> ServiceSettings<'a> {
     }
 }
 
-/// Whether a container is found under a name, its own or that of its service, without regard to case.
+/// Whether `name` is a container's name or service name, ignoring case.
 pub fn belongs_to_service(container: &Registration, name: &str) -> bool {
     let mut ports = container.endpoints.iter().map(|endpoint| endpoint.port);
     let is_called = |port| {
@@ -196,7 +198,7 @@ pub fn belongs_to_service(container: &Registration, name: &str) -> bool {
     container.name.eq_ignore_ascii_case(name) || ports.any(is_called)
 }
 
-/// Why a text cannot be one visible part of a key's path; none if it can.
+/// Why a string is not a valid, non-hidden key path segment; `None` if it is.
 pub fn key_segment_error(name: &str) -> Option<&'static str> {
     if name.is_empty() {
         Some("it is empty")
@@ -219,7 +221,7 @@ pub fn key_segment_error(name: &str) -> Option<&'static str> {
 mod tests {
     use super::*;
 
-    /// Settings of port 80, from texts such as `NAME=VALUE`.
+    /// The service name of port 80, given variables and labels as `NAME=VALUE` strings.
     fn name_of(variables: &[&str], labels: &[&str]) -> Result<Option<String>, &'static str> {
         let container = container(variables, labels);
         let name = ServiceSettings::new(&container, 80).name();

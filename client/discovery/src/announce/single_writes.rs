@@ -1,5 +1,4 @@
-//! Carries writes out one by one, for stores that know no transactions: each key has a time to live of its own, and is renewed by
-//! itself.
+//! Applies writes one at a time, for stores without transactions. Each key has its own TTL and is renewed individually.
 
 use berth_sdk::{DeleteOptions, SetOptions};
 
@@ -10,7 +9,7 @@ use super::transactions::is_conflict;
 use super::{Announcer, StoreUnavailable};
 
 impl Announcer {
-    /// Carries out what can be. Of a container whose key is not as it was known, the rest is left to the next decision.
+    /// Applies the batches. After a conflict, that container's remaining writes are left to the next diff.
     pub(super) async fn write_singly(&mut self, batches: Vec<Batch>) -> Result<(), StoreUnavailable> {
         for batch in batches {
             for write in &batch.writes {
@@ -22,9 +21,9 @@ impl Announcer {
         Ok(())
     }
 
-    /// Gives all keys their whole time once more. Those that are gone, or somebody else's, are no longer known.
+    /// Resets the TTL of all keys, and forgets those that were deleted or taken over.
     pub(super) async fn renew_singly(&mut self) -> Result<(), StoreUnavailable> {
-        // Others may have left their place.
+        // Other writers may have released their keys since.
         self.known.others.clear();
         let keys = self.known.ours.iter();
         let renewals = keys.map(|(key, ours)| Write {
@@ -39,14 +38,14 @@ impl Announcer {
         Ok(())
     }
 
-    /// False when the store has something else than is known.
+    /// Applies one write. Returns false on a conflict with the store's actual state.
     async fn write_one(&mut self, write: &Write) -> Result<bool, StoreUnavailable> {
-        // The value stands in the first line of a request, and a document may be longer than that can be.
+        // Compare only shared keys: `prevValue` goes in the URL, and a document may exceed the URL length limit.
         let compared = write.from.clone().filter(|_| has_multiple_writers(&write.key));
         let is_renewal = write.from == write.to;
         let undo = self.known.mark_unconfirmed(write);
         if !is_renewal {
-            // Noted before it is written: after a crash in between the note is harmless, a forgotten key is not.
+            // Save the intent before writing: after a crash, an extra record is harmless but a forgotten key is not.
             self.registered.save(&self.known);
         }
         let response = if let Some(value) = &write.to {

@@ -1,4 +1,4 @@
-//! The announcer against a small store in this process, which knows just what the announcer uses.
+//! Tests the announcer against an in-process fake store that implements only the requests the announcer sends.
 
 mod decisions;
 mod documents;
@@ -23,10 +23,10 @@ use tokio::task::JoinHandle;
 
 use super::*;
 
-/// Longest wait for any condition.
+/// Timeout for waiting on any condition.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Keys, and every write request in its own words.
+/// The fake store's keys and a log of the requests it received.
 #[derive(Debug, Default)]
 struct FakeStoreState {
     keys: BTreeMap<String, String>,
@@ -59,11 +59,11 @@ impl FakeStore {
     }
 
     fn value(&self, key: &str) -> Option<String> {
-        self.state.lock().expect("the shelf").keys.get(key).cloned()
+        self.state.lock().expect("the state lock").keys.get(key).cloned()
     }
 
     fn put(&self, key: &str, value: Option<&str>) {
-        let keys = &mut self.state.lock().expect("the shelf").keys;
+        let keys = &mut self.state.lock().expect("the state lock").keys;
         match value {
             Some(value) => drop(keys.insert(key.to_owned(), value.to_owned())),
             None => drop(keys.remove(key)),
@@ -71,7 +71,7 @@ impl FakeStore {
     }
 
     fn count(&self, fragment: &str) -> usize {
-        let state = self.state.lock().expect("the shelf");
+        let state = self.state.lock().expect("the state lock");
         state
             .requests
             .iter()
@@ -98,14 +98,14 @@ async fn serve(stream: TcpStream, state: Arc<Mutex<FakeStoreState>>) -> Option<(
     let mut body = vec![0; length];
     stream.read_exact(&mut body).await.ok()?;
     if line.contains("wait=true") {
-        // Nothing is told here: rounds find out.
+        // Watches never respond, so the announcer detects changes only by periodic reconciliation.
         return std::future::pending().await;
     }
     let body = String::from_utf8_lossy(&body).replace("%3A", ":");
     let (status, document) = handle_request(
         &line.replace("%3A", ":"),
         &body,
-        &mut state.lock().expect("the shelf"),
+        &mut state.lock().expect("the state lock"),
     );
     let response = format!(
         "HTTP/1.1 {status} X\r\nX-Etcd-Index: 1\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{document}",
@@ -119,7 +119,7 @@ fn handle_request(line: &str, body: &str, state: &mut FakeStoreState) -> (u16, S
     let (method, target) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     if !path.starts_with("/v2/keys") {
-        // As etcd says that it has no transactions.
+        // etcd responds to the transaction endpoint with this 404.
         return (404, "404 page not found".to_owned());
     }
     let key = path.trim_start_matches("/v2/keys").to_owned();
@@ -161,7 +161,7 @@ fn handle_request(line: &str, body: &str, state: &mut FakeStoreState) -> (u16, S
     (200, format!(r#"{{"action":"x","node":{{"key":"{key}"}}}}"#))
 }
 
-/// A key, or the keys of a directory.
+/// Builds the GET response for a key or a directory.
 fn list(key: &str, value: Option<String>, state: &FakeStoreState) -> Option<String> {
     let node = |key: &str, value: &str| serde_json::json!({"key": key, "value": value});
     let below: Vec<_> = state
@@ -180,7 +180,7 @@ fn list(key: &str, value: Option<String>, state: &FakeStoreState) -> Option<Stri
 
 fn container(name: &str, address: &str) -> Registration {
     Registration {
-        // One for each address.
+        // Derive a unique container ID from the address.
         container_id: format!("{:0<64}", address.replace('.', "")),
         name: name.to_owned(),
         image: "app".to_owned(),
@@ -205,7 +205,7 @@ async fn wait_until(description: &str, condition: impl Fn() -> bool) {
     }
 }
 
-/// An announcer at work.
+/// A running announcer with the channels that control it.
 struct AnnouncerHarness {
     running: watch::Sender<Registrations>,
     stop: oneshot::Sender<KeysAtShutdown>,
@@ -217,7 +217,7 @@ impl AnnouncerHarness {
         Self::with_layout(address, registered_keys, RegistryLayout::Plain)
     }
 
-    /// With keys that live for three seconds, also where the machine is busy.
+    /// Starts an announcer with a 3 s TTL, so that keys do not expire on a busy machine.
     fn with_long_ttl(address: SocketAddr, registered_keys: &Path) -> Self {
         Self::with_layout_and_ttl(address, registered_keys, RegistryLayout::Plain, 3)
     }
@@ -233,7 +233,7 @@ impl AnnouncerHarness {
         ttl: u64,
     ) -> Self {
         let store = EtcdClient::from_list(&address.to_string()).expect("an address");
-        let registered_keys = RegisteredKeys::open(registered_keys).expect("a book");
+        let registered_keys = RegisteredKeys::open(registered_keys).expect("the registered keys file");
         let announcer =
             Announcer::new(store, "services/", ttl, None, registered_keys).with_layouts(vec![layout]);
         let (running, published) = watch::channel(Arc::default());
@@ -253,11 +253,11 @@ impl AnnouncerHarness {
 
     async fn stop(self) {
         self.stop.send(KeysAtShutdown::Delete).expect("an announcer");
-        self.announcer.await.expect("an end");
+        self.announcer.await.expect("a clean exit");
     }
 }
 
-/// A path for the registered keys that is removed at the end.
+/// Path of a temporary registered-keys file, removed on drop.
 struct KeysPath(PathBuf);
 
 impl KeysPath {
@@ -294,7 +294,7 @@ async fn keys_follow_the_containers_and_are_refreshed() {
     harness.set_containers(&[container("web", "10.0.0.4")]);
     wait_until("key", || store.value(WEB).is_some()).await;
     harness.stop().await;
-    assert_eq!(store.value(WEB), None, "a clean end takes the keys away");
+    assert_eq!(store.value(WEB), None, "a clean shutdown deletes the keys");
 }
 
 #[tokio::test]
@@ -333,7 +333,7 @@ async fn two_hosts_can_register_the_same_name() {
     one.set_containers(&[]);
     wait_until("move", || store.value(WEB).as_deref() == Some("10.0.1.2:80")).await;
     wait_until("one key", || store.value(&secondary_key).is_none()).await;
-    // The new address takes the place of the old one.
+    // The new address overwrites the old one without deleting the key.
     two.set_containers(&[container("web", "10.0.1.3")]);
     wait_until("change", || store.value(WEB).as_deref() == Some("10.0.1.3:80")).await;
     let deleted = store.count(&format!("DELETE /v2/keys{WEB}?"));
@@ -341,7 +341,7 @@ async fn two_hosts_can_register_the_same_name() {
         deleted,
         0,
         "{:#?}",
-        store.state.lock().expect("the shelf").requests
+        store.state.lock().expect("the state lock").requests
     );
     one.set_containers(&[container("web", "10.0.0.3")]);
     wait_until("second key", || {
@@ -364,7 +364,7 @@ async fn restarted_engine_removes_stale_keys() {
         store.value(WEB).is_some() && store.value("/services/old/80-tcp").is_some()
     })
     .await;
-    // As SIGKILL does it.
+    // Simulate SIGKILL.
     harness.announcer.abort();
     store.put("/services/other/80-tcp", Some("10.0.0.9:80"));
     let harness = AnnouncerHarness::start(store.address, &keys_path.0);
@@ -395,13 +395,13 @@ fn unknown_keys_file_version_is_rejected() {
     let keys_path = KeysPath::new("version");
     std::fs::write(&keys_path.0, r#"{"version":99,"keys":{}}"#).expect("a file");
     let error = RegisteredKeys::open(&keys_path.0)
-        .expect_err("a refusal")
+        .expect_err("an error")
         .to_string();
     assert!(
         error.contains("version 99") && error.contains("a newer berth"),
         "{error}"
     );
-    // What a power cut leaves of it keeps no engine from starting.
+    // A file left empty by a power failure must not prevent the engine from starting.
     std::fs::write(&keys_path.0, "").expect("a file");
     assert!(RegisteredKeys::open(&keys_path.0).is_ok());
 }

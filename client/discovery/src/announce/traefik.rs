@@ -1,23 +1,24 @@
-//! The layout `traefik`: the keys that traefik 1 reads from v2, and those that traefik 2 and 3 read from v3. The first copies names
-//! and rules into a TOML text of its own before it reads them, so whatever could end a string there is kept out.
+//! The `traefik` layout: v2 keys for traefik 1, and v3 keys for traefik 2 and 3. traefik 1 interpolates names
+//! and rules into TOML, so characters that could terminate a string are rejected.
 
 use super::layouts::{OwnKey, ReachablePort, dns_label};
 
-/// Where traefik looks for servers, unless it is told otherwise.
+/// Default key prefix of traefik 1 backends.
 pub(super) const BACKENDS: &str = "/traefik/backends";
 
-/// Where it looks for rules.
+/// Default key prefix of traefik 1 frontend rules.
 pub(super) const FRONTENDS: &str = "/traefik/frontends";
 
-/// Where traefik 2 and 3 look for both, in v3.
+/// v3 key prefix of traefik 2 and 3 services and routers.
 const HTTP: &str = "traefik/http";
 
-/// Longest rule in bytes: every member of the store keeps it.
+/// Maximum rule size in bytes, since rules are replicated to every store member.
 const MAX_RULE_BYTES: usize = 4 << 10;
 
 impl ReachablePort<'_> {
-    /// `/traefik/backends/SERVICE/servers/ID-PORT-PROTOCOL`, and a frontend of the same name where the container has a rule: others
-    /// of its service may have the same, or go before it does. What a container of several ports serves are several backends.
+    /// Builds `/traefik/backends/SERVICE/servers/ID-PORT-PROTOCOL`, plus a frontend of the same name if the
+    /// container has a rule. Frontends are per container because other instances may share the rule or stop
+    /// earlier. A container with several ports gets one backend per port.
     pub(super) fn traefik(&self) -> Vec<OwnKey> {
         if self.endpoint.protocol != "tcp" {
             return Vec::new();
@@ -27,7 +28,7 @@ impl ReachablePort<'_> {
         let server = format!("{BACKENDS}/{backend}/servers/{label}");
         let mut keys = vec![
             self.key(format!("{server}/url"), format!("http://{}", self.address)),
-            // Older versions take no word for no weight.
+            // Older traefik versions treat a missing weight as zero.
             self.key(format!("{server}/weight"), "1".to_owned()),
         ];
         if let Some(rule) = self.settings.traefik_rule().filter(|rule| is_safe_rule(rule)) {
@@ -38,8 +39,8 @@ impl ReachablePort<'_> {
         keys
     }
 
-    /// `traefik/http/services/SERVICE/loadbalancer/servers/ID-PORT-PROTOCOL/url`, and a router where the container has a rule.
-    /// traefik's manual numbers the servers, but it takes any names for them.
+    /// Builds `traefik/http/services/SERVICE/loadbalancer/servers/ID-PORT-PROTOCOL/url`, plus a router if the
+    /// container has a rule. traefik's documentation numbers the servers, but any name works.
     pub(super) fn traefik_v3(&self) -> Vec<OwnKey> {
         if self.endpoint.protocol != "tcp" {
             return Vec::new();
@@ -63,13 +64,13 @@ impl ReachablePort<'_> {
     }
 }
 
-/// Whether a rule is one for traefik 2 and 3, which have brackets where traefik 1 has a colon.
+/// Whether a rule uses traefik 2 and 3 syntax, which has parentheses where traefik 1 has a colon.
 pub(super) fn is_router_rule(rule: &str) -> bool {
     let first = rule.chars().find(|c| matches!(c, '(' | ':'));
     first == Some('(') && rule.len() <= MAX_RULE_BYTES && !rule.contains(char::is_control)
 }
 
-/// Whether a rule stays within its quotes.
+/// Whether a rule is safe to embed in a quoted TOML string.
 pub(super) fn is_safe_rule(rule: &str) -> bool {
     let is_unsafe = |c: char| c.is_control() || c == '"' || c == '\\';
     !rule.is_empty() && rule.len() <= MAX_RULE_BYTES && !rule.contains(is_unsafe)

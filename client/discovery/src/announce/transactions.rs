@@ -1,4 +1,4 @@
-//! Carries writes out by transactions, all that concern a container in one, and keeps the lease that the keys hang on.
+//! Applies each container's writes in one transaction, and maintains the lease that the keys are attached to.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -16,29 +16,30 @@ use super::registered_keys::LEASES;
 use super::{Announcer, MAX_ATTEMPTS, StoreUnavailable, WriteMode};
 use crate::error_codes::{COMPARE_FAILED, KEY_EXISTS, KEY_NOT_FOUND};
 
-/// Writes of one transaction. The store takes 100 conditions and writes; each of these may need one more in a list of changes.
+/// Maximum writes per transaction. The store allows 100 conditions and writes, and each write may need a
+/// change log update too.
 const MAX_TXN_WRITES: usize = 48;
 
-/// The same in a cluster, where each may need a condition too.
+/// Maximum writes per transaction in a cluster, where each write may also need a fencing condition.
 const MAX_FENCED_TXN_WRITES: usize = 32;
 
-/// Bytes of the keys and values in one transaction, but for one with a single write. The store takes 1.5 MB with all quotes
-/// escaped.
+/// Maximum key and value bytes per transaction, unless it has a single write. The store's limit is 1.5 MB
+/// after escaping quotes.
 const MAX_TXN_BYTES: usize = 256 << 10;
 
-/// Seconds that a list of changes stays.
+/// TTL of a service's change log, in seconds.
 const CHANGES_TTL: u64 = 24 * 60 * 60;
 
-/// Lists of changes that are remembered; beyond that they are read again.
+/// Maximum number of cached change logs. Above it, the cache is cleared.
 const MAX_CACHED_CHANGE_LOGS: usize = 1000;
 
-/// A list of changes as it was seen last; none if there is none.
+/// Last seen value and index of a change log; `None` if it does not exist.
 type CachedChangeLog = Option<(String, u64)>;
 
-/// Lists of changes by their keys.
+/// Cached change logs, by key.
 pub(super) type ChangeLogCache = BTreeMap<String, CachedChangeLog>;
 
-/// Whether the store has something else than the write expects.
+/// Whether the write's precondition failed.
 pub(super) fn is_conflict(error: &SdkError) -> bool {
     matches!(
         error.store_code(),
@@ -46,7 +47,7 @@ pub(super) fn is_conflict(error: &SdkError) -> bool {
     )
 }
 
-/// Batches as transactions can hold them: as many as fit together, and a long one in pieces.
+/// Packs batches into groups that fit in one transaction, splitting oversized batches.
 fn groups(batches: Vec<Batch>, max_writes: usize) -> Vec<Vec<Batch>> {
     let mut groups: Vec<Vec<Batch>> = Vec::new();
     let (mut writes, mut bytes) = (max_writes, 0);
@@ -91,10 +92,10 @@ fn size(write: &Write) -> usize {
 }
 
 impl Announcer {
-    /// Takes the lease with a new value, over one of its own if that is still there. False when the store knows no transactions, or
-    /// does not let this engine have a lease.
+    /// Acquires the lease with a new value, replacing this engine's previous lease if it still exists.
+    /// Returns false if the store does not support transactions or denies the lease.
     pub(super) async fn acquire_lease(&mut self) -> Result<bool, StoreUnavailable> {
-        // From a member that is behind it would look as if the lease had ended, with all keys of this engine.
+        // Use a quorum read: on a lagging member, the lease and all of this engine's keys could appear to have expired.
         let quorum_read = GetOptions {
             quorum: true,
             ..GetOptions::default()
@@ -105,7 +106,7 @@ impl Announcer {
             match &current {
                 Some(value) if !self.registered.lease.is_own(value) => {
                     tracing::warn!(
-                        "another engine has the lease of this one: was its data directory copied? Going on under a new name"
+                        "another engine holds this engine's lease: was its data directory copied? Continuing under a new name"
                     );
                     self.registered.lease.reset_identity();
                     self.known.ours.clear();
@@ -115,7 +116,7 @@ impl Announcer {
                 None => self.known.on_lease_expired(),
             }
             if let Err(error) = self.registered.lease.rotate_token(current.as_deref()) {
-                tracing::warn!(%error, "no random numbers for a lease");
+                tracing::warn!(%error, "cannot generate a random lease value");
                 return Ok(false);
             }
             self.registered.save(&self.known);
@@ -145,7 +146,7 @@ impl Announcer {
         Ok(false)
     }
 
-    /// Whether the store has learned transactions: asked with one that cannot succeed.
+    /// Probes whether the store now supports transactions by sending one whose condition always fails.
     pub(super) async fn supports_transactions(&self) -> bool {
         let key = self.registered.lease.key();
         let transaction = Transaction {
@@ -160,7 +161,7 @@ impl Announcer {
         result.is_err_and(|error| is_conflict(&error))
     }
 
-    /// One small write keeps all keys alive. False when the lease is gone.
+    /// Refreshes the lease, keeping all keys alive with one write. Returns false if the lease is gone.
     pub(super) async fn renew_lease(&mut self) -> Result<bool, StoreUnavailable> {
         let options = SetOptions {
             ttl: Some(self.ttl),
@@ -175,7 +176,7 @@ impl Announcer {
         }
     }
 
-    /// Gives the lease up. What still hangs on it goes too.
+    /// Revokes the lease, which deletes any keys still attached to it.
     pub(super) async fn revoke_lease(&mut self) -> Result<(), StoreUnavailable> {
         let options = DeleteOptions {
             prev_value: Some(self.registered.lease.value.clone()),
@@ -187,7 +188,8 @@ impl Announcer {
         }
     }
 
-    /// Carries all batches out, as many as fit in one transaction. One that is refused leaves behind what there is to know.
+    /// Applies all batches, packing as many as fit into each transaction. A rejection updates the cached view
+    /// of the store.
     pub(super) async fn transact(&mut self, batches: Vec<Batch>) -> Result<(), StoreUnavailable> {
         let max_writes = if self.fencing.is_some() {
             MAX_FENCED_TXN_WRITES
@@ -211,10 +213,10 @@ impl Announcer {
         Ok(())
     }
 
-    /// Sends one transaction; returns why the store refuses it.
+    /// Sends one transaction. Returns the error if the store rejects it.
     async fn commit(&mut self, batches: &[Batch]) -> Result<Option<SdkError>, StoreUnavailable> {
         if self.write_mode == WriteMode::Transactions && self.until_renewal().is_zero() {
-            // Many transactions, or slow ones, take longer than the lease lives.
+            // A series of many or slow transactions can outlast the lease TTL.
             self.renew().await?;
         }
         if self.write_mode != WriteMode::Transactions {
@@ -244,7 +246,7 @@ impl Announcer {
                 )
                 .collect(),
         };
-        // Noted before it is sent: after a crash in between the note is harmless, a forgotten key is not.
+        // Record the keys before sending: after a crash an extra record is harmless, but an unrecorded key would leak.
         let undo: Vec<Undo> = writes
             .iter()
             .map(|write| self.known.mark_unconfirmed(write))
@@ -273,15 +275,15 @@ impl Announcer {
                 Ok(Some(error))
             }
             Err(error) => {
-                // Carried out after the next look, its keys would be taken for somebody else's, and stay. A new value of the
-                // lease keeps it from that.
+                // If the transaction were applied after the next read, its keys would look foreign and never
+                // be removed. Reacquiring the lease with a new value makes it fail instead.
                 self.write_mode = WriteMode::Unknown;
                 Err(StoreUnavailable(error))
             }
         }
     }
 
-    /// What has to hold for the containers whose keys are made or changed. Any host may remove its own.
+    /// Fencing conditions for the containers whose keys are created or updated. A host may always delete its own keys.
     fn fencing_conditions(&self, writes: &[&Write]) -> Vec<Condition> {
         let Some(fencing) = &self.fencing else {
             return Vec::new();
@@ -307,7 +309,7 @@ impl Announcer {
         WireWrite::Set(SetWrite {
             key: write.key.clone(),
             value: if refresh { String::new() } else { value.clone() },
-            // Whoever it is left to hangs it on a lease of its own.
+            // A handed-over key gets a plain TTL until its new owner attaches it to its own lease.
             ttl: is_handover.then_some(self.ttl),
             lease: (!is_handover).then(|| lease.to_owned()),
             refresh,
@@ -317,7 +319,7 @@ impl Announcer {
         })
     }
 
-    /// The lists with these changes in them. Those that the store refuses are left out.
+    /// Returns the change logs with these changes appended, skipping those the store has rejected.
     async fn updated_change_logs(
         &mut self,
         new_changes: BTreeMap<String, Vec<Change>>,
@@ -353,7 +355,8 @@ impl Announcer {
         })
     }
 
-    /// Finds out what a refusal is about, so that the next decision can do without.
+    /// Determines why a transaction was rejected and updates the cached state so that the next attempt avoids
+    /// the cause.
     async fn handle_rejection(&mut self, batches: &[Batch], error: SdkError) -> Result<(), StoreUnavailable> {
         if error.knows_no_transactions() {
             self.write_mode = WriteMode::Unknown;
@@ -371,7 +374,7 @@ impl Announcer {
             return Ok(());
         }
         if cause.starts_with(berth_wire::cluster::DIRECTORY) {
-            // Another host has the container. This one hears of that in a moment, and tries until then.
+            // The container has moved to another host. This host retries until it is notified, which happens shortly.
             return Ok(());
         }
         let writes: Vec<&Write> = batches.iter().flat_map(|batch| &batch.writes).collect();
@@ -380,7 +383,7 @@ impl Announcer {
             if !is_conflict(&error) {
                 return self.handle_write_error(&list, error);
             }
-            // Somebody was faster, and the list is read again; or it is a directory.
+            // Either a concurrent writer won and the change log will be reread, or the key is a directory.
             let exists = error.store_code() == Some(KEY_EXISTS);
             if exists && self.read(&list, GetOptions::default()).await?.is_none() {
                 self.known.refused.insert(list);
@@ -396,7 +399,7 @@ impl Announcer {
         }
     }
 
-    /// What the store refuses without saying which key it means is tried key by key, so that only that one is missing.
+    /// Retries key by key when the store's error names no key, so that only the offending key is skipped.
     async fn commit_individually(&mut self, batches: &[Batch]) -> Result<(), StoreUnavailable> {
         for batch in batches {
             for write in &batch.writes {
@@ -412,21 +415,21 @@ impl Announcer {
         Ok(())
     }
 
-    /// The value of a key with its index.
+    /// Reads a key's value and modified index.
     async fn read(&self, key: &str, options: GetOptions) -> Result<CachedChangeLog, StoreUnavailable> {
         match self.store.get(key, options).await {
             Ok(found) => {
                 let node = found.event.node;
                 Ok(node.value.map(|value| (value, node.modified_index)))
             }
-            // There is none; or it may not be read, and writing it will be refused too.
+            // The key does not exist, or reading is denied, in which case the write will be denied too.
             Err(error) if error.is_store_refusal() => Ok(None),
             Err(error) => Err(StoreUnavailable(error)),
         }
     }
 }
 
-/// The present time in RFC 3339.
+/// The current time in RFC 3339 format.
 fn now() -> String {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     clock::render(i64::try_from(since.as_nanos()).unwrap_or(i64::MAX))

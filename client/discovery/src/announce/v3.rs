@@ -1,8 +1,9 @@
-//! The layouts `skydns` and `traefik` in the keyspace of v3, where CoreDNS and traefik 2 and 3 read.
+//! Writes the `skydns` and `traefik` layouts to the v3 keyspace, for CoreDNS and traefik 2 and 3.
 //!
-//! A task of its own writes them, so a store that lacks v3, refuses or hangs holds up neither v2 nor a container. It gets the list
-//! of containers after each round of v2 that went well. v3 cannot check the fences of a cluster, which are keys of v2; this way a
-//! host that was cut off or paused learns what it has lost before it writes here again.
+//! A separate task writes the keys, so missing, failing or hanging v3 calls block neither v2 nor containers.
+//! It receives the container list after each successful v2 sync. v3 cannot check the cluster's fencing keys,
+//! which live in v2; this order ensures that a partitioned or paused host learns which containers it lost
+//! before writing to v3 again.
 
 mod leased;
 
@@ -22,15 +23,15 @@ use super::{Announcer, INITIAL_BACKOFF, SHORT_ID};
 use crate::layout::RegistryLayout;
 use leased::LeasedKeys;
 
-/// What is to be in v3.
+/// The desired state of the v3 keys.
 #[derive(Debug, Clone, Default)]
 struct DesiredV3State {
-    /// The id of the lease; none while the engine has never registered anything.
+    /// The lease ID; `None` until the engine first registers a container.
     lease: Option<i64>,
     containers: Registrations,
 }
 
-/// The announcer's end of the task, which ends with it.
+/// Handle to the v3 writer task. Dropping it aborts the task.
 #[derive(Debug)]
 pub(super) struct V3Writer {
     updates: watch::Sender<DesiredV3State>,
@@ -57,13 +58,13 @@ impl V3Writer {
         Self { updates, task }
     }
 
-    /// Has the task write the keys of these containers, and renew them when it is time.
+    /// Asks the task to write these containers' keys and renew them when due.
     pub(super) fn update(&self, announcer: &Announcer, mut containers: Registrations) {
         if self.task.is_empty() {
             return;
         }
         if announcer.fencing.is_some() {
-            // The store may have refused a container whose fence this host has not heard of yet.
+            // The store may have rejected a container that this host does not yet know is fenced off.
             let ours = announcer.known.ours.values();
             let registered: BTreeSet<&str> = ours.map(|key| key.container.as_str()).collect();
             let is_registered = |one: &&Arc<Registration>| {
@@ -76,7 +77,7 @@ impl V3Writer {
         self.updates.send_replace(DesiredV3State { lease, containers });
     }
 
-    /// Waits until the last list is carried out, and its keys have their whole time once more.
+    /// Waits until the last container list is written and the lease is renewed a final time.
     pub(super) async fn shutdown(mut self) {
         drop(self.updates);
         self.task.join_next().await;
@@ -86,7 +87,7 @@ impl V3Writer {
 #[derive(Debug)]
 struct V3Reconciler {
     keys: LeasedKeys,
-    /// The longest time between two lists while the store is there.
+    /// Maximum interval between container list updates while the store is reachable.
     period: Duration,
     layouts: Vec<RegistryLayout>,
     advertised: Option<String>,
@@ -100,7 +101,7 @@ impl V3Reconciler {
             let desired = updates.borrow_and_update().clone();
             let received_at = Instant::now();
             let mut backoff = INITIAL_BACKOFF;
-            // Half a period, so that a list that comes a little early does not put the renewal off.
+            // Use half the period so that a slightly early update does not postpone the lease renewal.
             while let Err(error) = self.reconcile(&desired, self.period / 2).await
                 && error.may_pass()
             {
@@ -114,11 +115,11 @@ impl V3Reconciler {
             }
         }
         let last = updates.borrow().clone();
-        // What stays goes with the lease.
+        // Ignore errors: leftover keys expire with the lease.
         drop(self.reconcile(&last, Duration::ZERO).await);
     }
 
-    /// Brings the keys up to date, and renews them if that was last done at least `renew_after` ago. Logs what goes wrong.
+    /// Syncs the keys, and renews the lease if the last renewal is at least `renew_after` old. Logs errors.
     async fn reconcile(&mut self, desired: &DesiredV3State, renew_after: Duration) -> Result<(), V3Error> {
         let Some(lease) = desired.lease else {
             return Ok(());
@@ -136,7 +137,7 @@ impl V3Reconciler {
         match (&result, std::mem::replace(&mut self.is_failing, result.is_err())) {
             (Err(error), false) => tracing::warn!(
                 error = error.chain(),
-                "the store does not take the keys for CoreDNS and traefik 2 and 3 in v3, trying again; v2 is not affected"
+                "cannot write the v3 keys for CoreDNS and traefik 2 and 3, retrying; v2 is not affected"
             ),
             (Ok(()), true) => tracing::info!("the keys in v3 are up to date"),
             (Err(_), true) | (Ok(()), false) => {}

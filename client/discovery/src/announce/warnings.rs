@@ -1,4 +1,4 @@
-//! What users wrote about their containers and cannot be so: each container is told of once, in the log.
+//! Logs warnings about invalid service settings, once per container.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,19 +12,19 @@ use super::service_settings::{InvalidServiceName, ServiceSettings};
 use super::traefik::{is_router_rule, is_safe_rule};
 use crate::layout::RegistryLayout;
 
-/// Containers that are gone and remembered all the same: one that is started again has nothing new to tell.
+/// How many stopped containers are remembered, so that a restart does not repeat their warnings.
 const MAX_REMEMBERED_STOPPED: usize = 1000;
 
-/// The containers that have been looked at, by their ids. What users write about one never changes.
+/// Tracks the IDs of containers already checked. A container's settings never change.
 #[derive(Debug, Default)]
 pub(super) struct SettingsWarnings {
     checked: BTreeSet<String>,
-    /// The last list: most of the next one is the same.
+    /// The previous container list, to skip unchanged entries.
     last: Registrations,
 }
 
 impl SettingsWarnings {
-    /// Says what there is to say of containers that are new.
+    /// Logs warnings for containers that have not been checked yet.
     pub(super) fn check_new_containers(&mut self, registered: &Registrations, layouts: &[RegistryLayout]) {
         let last = std::mem::replace(&mut self.last, Arc::clone(registered));
         let (_, new) = differing_ranges(&last, registered);
@@ -48,14 +48,14 @@ fn log_warnings(container: &Registration, layouts: &[RegistryLayout]) {
             container = id,
             service = name,
             reason,
-            "the name of the service is refused, the container's own name stands for it"
+            "the name of the service is refused, using the container name instead"
         );
     }
     for omission in omissions(container) {
         tracing::warn!(
             container = id,
             name = container.name,
-            "the registration is not whole: {omission}"
+            "the registration is incomplete: {omission}"
         );
     }
     let rules = container.endpoints.iter().filter_map(|endpoint| {

@@ -1,4 +1,4 @@
-//! A question in, an answer out. Pure, but for the turns that instances take.
+//! Builds the DNS response for a query. Pure except for the round-robin counters.
 
 use berth_dns::{AddressTranslator, encode_within_limit, max_response_size, response};
 use hickory_resolver::proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
@@ -11,54 +11,55 @@ use super::records::{LookupResult, find};
 use super::zone::Zone;
 use crate::services::{LocalContainers, Services};
 
-/// Seconds that an answer may be kept, that there is none, too: changes are to be seen at once.
+/// TTL in seconds for both positive and negative responses. Zero, so that clients see changes immediately.
 pub(super) const TTL: u32 = 0;
 
-/// No record is shorter: a pointer to its name, type, class, TTL and length. More than fit are not written.
+/// Minimum size of a DNS record: name pointer, type, class, TTL and length. Used to cap the number of records
+/// in a response.
 const MIN_RECORD_BYTES: usize = 12;
 
-/// Bytes before the first question.
+/// Size of the DNS header.
 pub(super) const HEADER_LEN: usize = 12;
 
-/// The bit of the third byte that says that it is an answer, and the one that says that it was cut.
+/// The QR (response) and TC (truncated) bits in the third byte of the DNS header.
 const QR_FLAG: u8 = 0x80;
 pub(super) const TC_FLAG: u8 = 0x02;
 
-/// The option of EDNS that says more about an answer (RFC 8914), and its code for what has none of its own.
+/// The EDNS option code for Extended DNS Errors (RFC 8914), and its "Other" info code.
 const EXTENDED_ERROR: u16 = 15;
 const OTHER_ERROR: u16 = 0;
 
-/// How a question is to be answered.
+/// Per-query settings and client information used to build a response.
 #[derive(Clone, Copy)]
 pub(super) struct QueryContext<'a> {
     pub(super) zone: &'a Zone,
-    /// It came by TCP.
+    /// The query arrived over TCP.
     pub(super) is_tcp: bool,
-    /// Which instance comes first; the next one unless that is said.
+    /// Index of the instance to list first; `None` uses the round-robin counter.
     pub(super) rotation: Option<usize>,
-    /// Where addresses lead from the asker; as they are unless that is said.
+    /// Translates addresses to ones the client can reach; `None` leaves them unchanged.
     pub(super) reach: Option<&'a AddressTranslator<'a>>,
-    /// The asker is on this host, and gets only what is reached from here.
+    /// The client is on this host, so return only endpoints reachable from this host.
     pub(super) is_local: bool,
-    /// The containers that are at home in this process.
+    /// The containers run by this process's engine.
     pub(super) local_containers: Option<&'a LocalContainers>,
-    /// The addresses of hosts that services have the names of; without them nothing is answered that needs one.
+    /// Resolves endpoints registered by hostname. If `None`, queries that need a hostname lookup are deferred.
     pub(super) hosts: Option<&'a HostnameCache>,
 }
 
-/// What a question comes to.
+/// The outcome of handling a query.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum QueryOutcome {
     Answer(Vec<u8>),
-    /// Somebody else may know.
+    /// Not a service name; an upstream server may resolve it.
     Forward,
-    /// The addresses of these hosts have to be looked up first.
+    /// These hostnames must be resolved first.
     ResolveHosts(Vec<Name>),
-    /// It is no question.
+    /// The message is not a query.
     Ignore,
 }
 
-/// Answers from a copy of the services, or says that there is none yet.
+/// Answers a query from the service cache, or with SERVFAIL if the cache is not loaded yet.
 pub(super) fn answer_query(
     services: Option<&Services>,
     question: &[u8],
@@ -91,7 +92,7 @@ pub(super) fn answer_query(
     encode_within_limit(message, max_size, context.is_tcp).map_or(QueryOutcome::Ignore, QueryOutcome::Answer)
 }
 
-/// What cannot be read is said to be so if it may have been a question.
+/// Returns FORMERR for a malformed message whose header marks it as a query.
 fn format_error_response(question: &[u8]) -> Option<Vec<u8>> {
     let header = question
         .get(..HEADER_LEN)
@@ -126,7 +127,7 @@ fn fill_response(
                 edns.options_mut()
                     .insert(EdnsOption::Unknown(EXTENDED_ERROR, text));
             }
-            // What an address is called is another domain's.
+            // Reverse lookup names are outside this zone, so they get no SOA record.
             if answers.is_empty() && context.zone.strip(&query.name).is_some() {
                 message.add_authority(start_of_authority(context.zone));
             }
@@ -139,9 +140,9 @@ fn fill_response(
     message.metadata.response_code = code;
 }
 
-/// Says how long it may be kept that there is nothing.
+/// The zone's SOA record, which sets the negative caching TTL.
 pub(super) fn start_of_authority(zone: &Zone) -> Record {
-    /// Seconds between two looks of a second server, which there is none of.
+    /// SOA refresh, retry and expire interval in seconds. Arbitrary, since there are no secondary servers.
     const SOA_INTERVAL_SECS: i32 = 3600;
     let mailbox = zone.name_of(&[b"hostmaster"]).unwrap_or_default();
     let data = SOA::new(

@@ -1,5 +1,4 @@
-//! Answers that are ready: the same question gets the same bytes until a service changes, each time those that begin with the
-//! next instance.
+//! DNS response cache. Encoded responses are reused until a service changes, with one variant per round-robin position.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -7,16 +6,17 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use super::answer::TC_FLAG;
 
-/// Questions whose answers are kept. A change forgets them all, and so does one more.
+/// Maximum number of cached queries. The cache is cleared when it is full or a service changes.
 const MAX_CACHED_QUERIES: usize = 4096;
 
-/// Instances of an answer that is kept once for each of them to be the first; longer ones are made anew each time.
+/// Maximum answer records in a cacheable response, since one rotation is stored per record. Larger responses
+/// are rebuilt each time.
 const MAX_ROTATIONS: usize = 16;
 
-/// Where an answer says how many records it has.
+/// Byte range of ANCOUNT in the DNS header.
 const ANCOUNT_RANGE: std::ops::Range<usize> = 6..8;
 
-/// The number of a question, which is no part of it.
+/// Length of the query ID, which is excluded from the cache key.
 pub(super) const ID_LEN: usize = 2;
 
 #[derive(Debug, Default)]
@@ -28,7 +28,7 @@ struct CacheEntries {
     responses: HashMap<Box<[u8]>, Arc<RotatedResponses>>,
 }
 
-/// The answers to one question, by what they begin with.
+/// Cached responses to one query, indexed by round-robin position.
 #[derive(Debug)]
 struct RotatedResponses {
     next: AtomicUsize,
@@ -36,8 +36,8 @@ struct RotatedResponses {
 }
 
 impl ResponseCache {
-    /// Writes the answer to a question into `out`. `make` makes one of this version of the services, by the turn that it is
-    /// to begin with, or as it comes; false when it makes none.
+    /// Writes the response to a query into `out`. On a miss, `build` creates it for this `version` of the
+    /// services and the given rotation (`None` for the next). Returns false if `build` returns `None`.
     pub(super) fn answer(
         &self,
         version: u64,
@@ -73,14 +73,14 @@ impl ResponseCache {
         !out.is_empty()
     }
 
-    /// Has the next answers to a question kept, if they are short enough.
+    /// Creates a cache entry for the query if its response is small enough.
     fn insert(&self, version: u64, key: &[u8], response: &[u8]) {
         let count = response.get(ANCOUNT_RANGE).map_or(0, |count| {
             count
                 .iter()
                 .fold(0, |count, byte| (count << 8) | usize::from(*byte))
         });
-        // One that was cut has others each time, and does not say how many there are.
+        // A truncated response has different records each time, and its ANCOUNT is not the total.
         let is_truncated = response.get(2).is_some_and(|flags| flags & TC_FLAG != 0);
         if count > MAX_ROTATIONS || is_truncated {
             return;
@@ -112,7 +112,7 @@ mod tests {
             let mut out = Vec::new();
             let build = |rotation: Option<usize>| {
                 builds.set(builds.get() + 1);
-                // Two records; the last byte is the turn.
+                // ANCOUNT is 2; the last byte holds the rotation.
                 let rotation = u8::try_from(rotation.unwrap_or(9)).expect("a small number");
                 Some(vec![0, id, 0, 0, 0, 0, 0, 2, rotation])
             };

@@ -1,4 +1,4 @@
-//! Names that are no services: the host's name servers are asked, and never in a circle.
+//! Forwards queries for non-service names to the host's name servers, with loop protection.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -10,24 +10,24 @@ use tokio::sync::watch;
 use super::answer::HEADER_LEN;
 use super::cache::ID_LEN;
 
-/// The port of name servers, at which the host's are asked.
+/// The standard DNS port, used for upstream servers.
 const DNS_PORT: u16 = 53;
 
-/// What becomes of a question that was sent on: none until there is an answer, or nobody has one.
+/// Result of a forwarded query: `None` while pending, `Some(None)` if no server responded.
 type PendingResponse = watch::Receiver<Option<Option<Vec<u8>>>>;
 
 #[derive(Debug)]
 pub(super) struct Forwarder {
     servers: HostServers,
-    /// Where this process answers itself, at the port of name servers.
+    /// The addresses on which this process listens on port 53.
     listen_addresses: Vec<IpAddr>,
-    /// Questions that are being asked. Where the host's server asks us in turn, the question comes back: it waits for its own
-    /// answer then, once, and is not sent on for ever.
+    /// In-flight queries. If an upstream server forwards a query back here, the duplicate waits for the
+    /// original instead of looping forever.
     in_flight: Mutex<HashMap<Vec<u8>, PendingResponse>>,
 }
 
 impl Forwarder {
-    /// For a server that answers at these addresses.
+    /// Creates a forwarder for a server that listens on these addresses.
     pub(super) fn new(listen_addresses: &[SocketAddr]) -> Self {
         let listen_addresses = listen_addresses
             .iter()
@@ -40,11 +40,11 @@ impl Forwarder {
     }
 
     fn in_flight(&self) -> MutexGuard<'_, HashMap<Vec<u8>, PendingResponse>> {
-        // The map is changed by whole entries only.
+        // Lock poisoning is harmless: every update replaces whole entries.
         self.in_flight.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The answer of the first server that has one.
+    /// Forwards the query and returns the first upstream response.
     pub(super) async fn forward(&self, query: &[u8], is_tcp: bool) -> Option<Vec<u8>> {
         let key = dedup_key(query, is_tcp);
         let (sender, outcome) = watch::channel(None);
@@ -61,12 +61,12 @@ impl Forwarder {
         }
         let _guard = InFlightGuard(self, key);
         let response = self.servers.forward(query, is_tcp, &self.own_servers()).await;
-        // Who waits for it may have gone.
+        // All waiters may be gone already.
         let _ = sender.send(Some(response.clone()));
         response
     }
 
-    /// Those of the host's servers that are ourselves.
+    /// The host's configured name servers that point back to this process.
     fn own_servers(&self) -> Vec<IpAddr> {
         let is_wildcard = self.listen_addresses.iter().any(IpAddr::is_unspecified);
         let is_own = |server: &IpAddr| {
@@ -76,12 +76,12 @@ impl Forwarder {
     }
 }
 
-/// Only an address of the host can be taken.
+/// Tests whether an address is local by trying to bind it.
 fn is_local_address(address: IpAddr) -> bool {
     UdpSocket::bind((address, 0)).is_ok()
 }
 
-/// A question that is being asked, until this is dropped.
+/// Removes a query from the in-flight map on drop.
 struct InFlightGuard<'a>(&'a Forwarder, Vec<u8>);
 
 impl Drop for InFlightGuard<'_> {
@@ -90,7 +90,7 @@ impl Drop for InFlightGuard<'_> {
     }
 }
 
-/// The end of the name that a message asks for.
+/// Offset of the first byte after the QNAME.
 fn end_of_name(query: &[u8]) -> Option<usize> {
     let mut at = HEADER_LEN;
     loop {
@@ -101,7 +101,7 @@ fn end_of_name(query: &[u8]) -> Option<usize> {
     }
 }
 
-/// The same for the same question, whatever its number and the size of its letters.
+/// Deduplication key for a query, ignoring its ID and the case of its name.
 fn dedup_key(query: &[u8], is_tcp: bool) -> Vec<u8> {
     let mut key = query.get(ID_LEN..).unwrap_or_default().to_vec();
     let end = end_of_name(query).map_or(HEADER_LEN - ID_LEN, |end| end - ID_LEN);
@@ -112,7 +112,7 @@ fn dedup_key(query: &[u8], is_tcp: bool) -> Vec<u8> {
     key
 }
 
-/// The answer to another one's question with the number and the letters of this one.
+/// Rewrites a shared response to use this query's ID and QNAME case.
 fn adapt(mut response: Vec<u8>, query: &[u8]) -> Vec<u8> {
     let name = HEADER_LEN..end_of_name(query).unwrap_or(HEADER_LEN);
     for part in [0..ID_LEN, name] {
@@ -132,7 +132,7 @@ mod tests {
         let query = |id: u8, name: &[u8]| {
             let mut bytes = vec![0, id, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 3];
             bytes.extend(name);
-            // Its end, type 65, IN.
+            // Root label, QTYPE 65, QCLASS IN.
             bytes.extend([0, 0, 65, 0, 1]);
             bytes
         };

@@ -1,4 +1,5 @@
-//! Addresses of hosts that are known by a name, as `--advertise-host` may have it: whoever asks for a service wants an address.
+//! Resolves and caches hostnames, which `--advertise-host` can put in registrations, because DNS clients need
+//! IP addresses.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -10,32 +11,33 @@ use tokio::net::lookup_host;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-/// How long addresses are taken for the same, and that there are none.
+/// How long positive and negative lookup results are cached.
 const CACHE_TTL: Duration = Duration::from_secs(5);
 
-/// Longest time of a look-up; a client of DNS waits for 5 s as a rule. The name has no address then.
+/// Timeout for a hostname lookup; DNS clients usually wait 5 s. A timeout counts as a failed lookup.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Names whose addresses are kept; with one more all are looked up anew.
+/// Maximum number of cached hostnames. The cache is cleared when it is full.
 const MAX_CACHED_NAMES: usize = 1024;
 
 type Addresses = Arc<[IpAddr]>;
 
-/// What the host's own resolver says of names, its file of hosts included.
+/// Cache of lookups through the system resolver, including `/etc/hosts`.
 #[derive(Debug, Default)]
 pub(super) struct HostnameCache {
     entries: Mutex<HashMap<Name, (Instant, Addresses)>>,
-    /// A name is looked up once at a time: where the host's resolver asks us for it in turn, that ends here.
+    /// One lookup per name at a time. This breaks the loop if the system resolver forwards the query back to
+    /// this server.
     in_flight: Mutex<HashMap<Name, Arc<tokio::sync::Mutex<()>>>>,
 }
 
 impl HostnameCache {
     fn entries(&self) -> MutexGuard<'_, HashMap<Name, (Instant, Addresses)>> {
-        // The map is changed by whole entries only.
+        // Lock poisoning is harmless: every update replaces whole entries.
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The addresses of now or of some seconds ago; none when they have to be looked up.
+    /// The cached addresses; `None` if missing or expired.
     pub(super) fn get(&self, name: &Name) -> Option<Addresses> {
         let entries = self.entries();
         let (since, addresses) = entries.get(name)?;
@@ -50,7 +52,7 @@ impl HostnameCache {
         entries.insert(name, (Instant::now(), addresses.into()));
     }
 
-    /// Without an answer the last one still holds.
+    /// Extends the previous result after a failed lookup.
     fn keep_previous(&self, name: Name) {
         let old = self
             .entries()
@@ -59,14 +61,14 @@ impl HostnameCache {
         self.put(name, &old.unwrap_or_default());
     }
 
-    /// Looks all of them up. Afterwards each is known, if only to have no address.
+    /// Resolves all names. Afterwards each has a cache entry, possibly with no addresses.
     pub(super) async fn look_up(self: Arc<Self>, names: Vec<Name>) {
         let mut lookups = JoinSet::new();
         for name in names {
             let hosts = Arc::clone(&self);
             lookups.spawn(async move {
                 if timeout(LOOKUP_TIMEOUT, hosts.resolve(&name)).await.is_err() {
-                    tracing::debug!(%name, "the address of a host was not found in time");
+                    tracing::debug!(%name, "hostname lookup timed out");
                     hosts.keep_previous(name);
                 }
             });
@@ -84,7 +86,7 @@ impl HostnameCache {
         if self.get(name).is_some() {
             return;
         }
-        // A name without a dot may be one of the domains that the host searches.
+        // Strip the trailing dot so that the resolver's search domains apply.
         let text = name.to_ascii();
         let found = lookup_host((text.trim_end_matches('.'), 0)).await;
         match found {
@@ -93,7 +95,7 @@ impl HostnameCache {
                 self.put(name.clone(), &addresses.into_iter().collect::<Vec<_>>());
             }
             Err(error) => {
-                tracing::debug!(%name, %error, "the address of a host was not found");
+                tracing::debug!(%name, %error, "hostname lookup failed");
                 self.keep_previous(name.clone());
             }
         }
@@ -107,7 +109,7 @@ mod tests {
     #[tokio::test]
     async fn lookup_caches_every_name() {
         let hosts = Arc::new(HostnameCache::default());
-        // The file of hosts has the first one, and numbers are asked of nobody.
+        // Neither name needs DNS: the first is in `/etc/hosts` and the second is an IP literal.
         let names = ["localhost.", "127.0.0.9."].map(|name| Name::from_ascii(name).expect("a name"));
         assert!(names.iter().all(|name| hosts.get(name).is_none()));
         Arc::clone(&hosts).look_up(names.to_vec()).await;

@@ -1,4 +1,4 @@
-//! What a name stands for.
+//! Looks up the DNS records for a name.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -13,28 +13,28 @@ use super::answer::{QueryContext, TTL, start_of_authority};
 use super::txt;
 use crate::services::{Endpoint, Host, Instance, RoundRobinCounters, Service, Services};
 
-/// Names of one address that are told; a host with published ports may have any number.
+/// Maximum PTR records per address. A host with published ports can have any number of names.
 const MAX_PTR_RECORDS: usize = 8;
 
-/// What is known of a name.
+/// The result of looking up a name.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum LookupResult {
-    /// The name is there; of the type that was asked for there may be nothing.
+    /// The name exists, but may have no records of the requested type.
     Records {
         answers: Vec<Record>,
         additionals: Vec<Record>,
-        /// Why there is no answer although there are instances.
+        /// Explains an empty answer for a service that has instances.
         extended_error: Option<String>,
     },
-    /// There is no such name.
+    /// The name does not exist.
     NxDomain,
-    /// Somebody else may know.
+    /// Not a service name; an upstream server may resolve it.
     Forward,
-    /// The addresses of these hosts have to be looked up first.
+    /// These hostnames must be resolved first.
     ResolveHosts(Vec<Name>),
 }
 
-/// A port of an instance, and where the asker reaches it.
+/// An instance's endpoint, with the host and port at which the client can reach it.
 struct ReachableEndpoint<'a> {
     endpoint: &'a Endpoint,
     host: Host,
@@ -121,7 +121,7 @@ fn find_in_service(
     }
 }
 
-/// The instance with this name or id, or else all with this tag.
+/// The instance with this name or ID, or else all instances with this tag.
 fn select_instances<'a, I: Iterator<Item = &'a Instance>>(
     instances: impl Fn() -> I,
     label: &[u8],
@@ -164,7 +164,7 @@ fn records<'a>(
     explain_unreachable(found, endpoints, query, context)
 }
 
-/// The hosts whose addresses belong into the answer and are not known.
+/// Hostnames that the response needs but that are not cached.
 fn unknown_hosts<'a>(
     endpoints: impl Iterator<Item = &'a Endpoint>,
     query: &Query,
@@ -181,16 +181,16 @@ fn unknown_hosts<'a>(
     names.into_iter().collect()
 }
 
-/// The addresses of a host; none when they have to be looked up.
+/// A hostname's cached addresses; `None` if it needs a lookup.
 fn addresses_of(name: &Name, context: &QueryContext<'_>) -> Option<Arc<[IpAddr]>> {
     if context.zone.strip(name).is_some() {
-        // It would be asked of us.
+        // Resolving a name in our own zone would loop back to this server.
         return Some(Arc::default());
     }
     context.hosts?.get(name)
 }
 
-/// The same, and where no instance is reached from here, why. The log says so once.
+/// Attaches an explanation if no instance is reachable from this host, and logs it once.
 fn explain_unreachable<'a>(
     mut found: LookupResult,
     mut endpoints: impl Iterator<Item = &'a Endpoint> + Clone,
@@ -225,7 +225,7 @@ fn with_answers(answers: Vec<Record>) -> LookupResult {
     }
 }
 
-/// Those that the asker reaches, and where.
+/// The endpoints the client can reach, translated to the addresses it should use.
 fn reachable_endpoints<'a>(
     endpoints: impl Iterator<Item = &'a Endpoint>,
     context: &QueryContext<'_>,
@@ -245,8 +245,8 @@ fn reachable_endpoints<'a>(
     endpoints.filter_map(translate).collect()
 }
 
-/// For an address record: the container's own address, where the client reaches it. The client then uses the port inside the
-/// container, so instances that publish another port are left out.
+/// For A and AAAA records, prefers the container's own IP if the client can reach it. The client then uses
+/// the container port, so instances reachable only through a different published port are omitted.
 fn prefer_container_ips<'a>(
     mut reachable: Vec<ReachableEndpoint<'a>>,
     context: &QueryContext<'_>,
@@ -279,7 +279,7 @@ fn is_protocol(endpoint: &Endpoint, label: &[u8]) -> bool {
     name.is_some_and(|name| name.eq_ignore_ascii_case(endpoint.protocol.as_bytes()))
 }
 
-/// Whether addresses of this family are asked for.
+/// Whether the query type covers this address family.
 fn is_requested(query: &Query, address: IpAddr) -> bool {
     let family = if address.is_ipv4() {
         RecordType::A
@@ -297,15 +297,15 @@ fn address_record(name: Name, address: IpAddr) -> Record {
     Record::from_rdata(name, TTL, data)
 }
 
-/// All addresses of a service. Where it has names of hosts only, one of these and its addresses, as more than one cannot stand
-/// for a name.
+/// A and AAAA records for a service. If all endpoints are hostnames, returns one CNAME and its addresses,
+/// since a name can have only one CNAME.
 fn addresses(query: &Query, reachable: &[ReachableEndpoint<'_>], context: &QueryContext<'_>) -> Vec<Record> {
     let (mut addresses, mut names) = (BTreeSet::new(), BTreeSet::new());
     let (mut address_counters, mut name_counters) = (None, None);
     let is_alias = !reachable
         .iter()
         .any(|reachable| matches!(reachable.host, Host::Address(_)));
-    // An address alone has to lead to the port that everybody knows.
+    // An address record carries no port, so skip endpoints whose port is remapped for this client.
     let same_port = reachable
         .iter()
         .filter(|reachable| reachable.port == reachable.endpoint.host_port);
@@ -333,7 +333,8 @@ fn addresses(query: &Query, reachable: &[ReachableEndpoint<'_>], context: &Query
     rotated(addresses, rotation).into_iter().map(record).collect()
 }
 
-/// The first host that has an address, or the first one where none has: whoever asks may know more.
+/// A CNAME to the first hostname that resolves. If none does, uses the first hostname, which the client may
+/// be able to resolve.
 fn cname_records(query: &Query, names: &[&Name], context: &QueryContext<'_>) -> Vec<Record> {
     let kinds = [
         RecordType::A,
@@ -360,7 +361,7 @@ fn cname_records(query: &Query, names: &[&Name], context: &QueryContext<'_>) -> 
     records
 }
 
-/// The place in the list that an answer begins with: the one after that of the last answer, unless it is given.
+/// Index of the first record in the response: `given`, or else the next round-robin position.
 fn next_rotation(
     counters: Option<&RoundRobinCounters>,
     kind: impl FnOnce(&RoundRobinCounters) -> &AtomicUsize,
@@ -377,7 +378,7 @@ fn rotated<T>(list: BTreeSet<T>, rotation: usize) -> Vec<T> {
     list
 }
 
-/// The instance that a target of [`srv_records`] stands for.
+/// Resolves an SRV target name generated by [`srv_records`].
 fn resolve_srv_target<'a>(
     query: &Query,
     endpoints: impl Iterator<Item = &'a Endpoint>,
@@ -395,7 +396,7 @@ fn resolve_srv_target<'a>(
     with_answers(record.into_iter().collect())
 }
 
-/// Where the ports are reached, with the addresses of the targets.
+/// SRV records for the endpoints, with the targets' addresses as additional records.
 fn srv_records<'a>(
     query: &Query,
     endpoints: impl Iterator<Item = &'a Endpoint>,
@@ -407,7 +408,7 @@ fn srv_records<'a>(
         .iter()
         .map(|reachable| (&reachable.host, reachable.port))
         .collect();
-    // Targets are below the service, whatever was asked for.
+    // SRV targets are direct subdomains of the service name, regardless of the query name.
     let service_name = query.name.trim_to(context.zone.name().iter().count() + 1);
     let (mut answers, mut additionals) = (Vec::new(), Vec::new());
     let (mut targets, mut named) = (BTreeSet::new(), BTreeSet::new());
@@ -422,7 +423,7 @@ fn srv_records<'a>(
                 name.clone()
             }
             Host::Address(address) => {
-                // Only a name that is too long has no room for the address.
+                // Fails only if the resulting name would be too long.
                 let Ok(target) = service_name.prepend_label(address_to_label(*address).as_bytes()) else {
                     continue;
                 };
@@ -432,7 +433,7 @@ fn srv_records<'a>(
                 target
             }
         };
-        // All alike: whoever goes by weights spreads evenly.
+        // Equal priority and weight, so that clients balance evenly.
         let data = RData::SRV(SRV::new(0, 1, port, target));
         answers.push(Record::from_rdata(query.name.clone(), TTL, data));
     }
@@ -443,7 +444,7 @@ fn srv_records<'a>(
     }
 }
 
-/// What an address is called: the instance and its service where that is known, or else the service.
+/// PTR records for an address: `INSTANCE.SERVICE` if the instance is known, otherwise `SERVICE`.
 fn ptr_records(services: &Services, query: &Query, context: &QueryContext<'_>) -> LookupResult {
     let network = query.name.parse_arpa_name().ok();
     let network = network.filter(|network| network.prefix_len() == network.max_prefix_len());
@@ -475,7 +476,7 @@ fn ptr_records(services: &Services, query: &Query, context: &QueryContext<'_>) -
     with_answers(answers)
 }
 
-/// An address as a label: its numbers with dashes between them.
+/// Encodes an IP address as a DNS label, with dashes as separators.
 fn address_to_label(address: IpAddr) -> String {
     match address {
         IpAddr::V4(address) => address.to_string().replace('.', "-"),

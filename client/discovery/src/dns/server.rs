@@ -1,4 +1,5 @@
-//! What answers every question, however it came: the services from their copy, other names by the host's servers.
+//! Transport-independent query handling: service names come from the cache, and other names are forwarded to
+//! the host's name servers.
 
 use std::fmt::Debug;
 use std::net::IpAddr;
@@ -20,35 +21,36 @@ use super::hosts::HostnameCache;
 use super::zone::Zone;
 use crate::services::{SharedServices, follow, read_once};
 
-/// The longest question, in bytes: a longer datagram is cut, and cannot be read then; a connection ends with it.
+/// Maximum query size in bytes. A larger datagram is truncated and fails to parse; a larger TCP query closes
+/// the connection.
 pub(super) const MAX_QUERY_BYTES: usize = 4096;
 
-/// How long the first question waits for the services; those after it are told that there are none yet.
+/// How long the first query waits for the service cache to load. Later queries get SERVFAIL until it is loaded.
 const INITIAL_LOAD_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How often a question is answered anew when addresses of hosts had to be looked up. Once is enough, unless services change.
+/// Maximum rounds of hostname lookups per query. One is enough unless the services change meanwhile.
 const MAX_LOOKUP_ROUNDS: usize = 3;
 
-/// Tells whether an address is in a network of containers.
+/// Returns whether an address belongs to a container network.
 pub type NetworkMatcher = Box<dyn Fn(IpAddr) -> bool + Send + Sync>;
 
-/// The networks of the containers that run beside this server.
+/// Provides the container networks of the local engine.
 pub trait ContainerNetworks: Debug + Send + Sync {
-    /// The networks as they are now.
+    /// Returns a matcher for the current networks.
     fn current(&self) -> Pin<Box<dyn Future<Output = NetworkMatcher> + Send + '_>>;
 }
 
-/// The copy of the services, which is kept from the first question on: a store that nobody asks by DNS has no work with it.
+/// Starts syncing the service cache on the first query, so that an unused DNS server puts no load on the store.
 #[derive(Debug)]
 pub(super) struct LazyCacheSync {
     store: Option<EtcdClient>,
     started: OnceCell<()>,
-    /// Ends with this.
+    /// The sync task, aborted on drop.
     task: Mutex<JoinSet<()>>,
 }
 
 impl LazyCacheSync {
-    /// Begins with the first question.
+    /// Starts syncing on the first query.
     pub(super) fn on_first_query(store: EtcdClient) -> Self {
         Self {
             store: Some(store),
@@ -57,7 +59,7 @@ impl LazyCacheSync {
         }
     }
 
-    /// Somebody else keeps the copy.
+    /// For a cache that another task keeps in sync.
     pub(super) fn external() -> Self {
         Self {
             store: None,
@@ -69,7 +71,7 @@ impl LazyCacheSync {
     async fn start(&self, services: &SharedServices) {
         let begin = async || {
             let Some(store) = &self.store else { return };
-            // One that does not answer is told of by what follows it.
+            // Ignore errors: the sync task started below logs an unreachable store.
             let _ = timeout(INITIAL_LOAD_TIMEOUT, read_once(store, services)).await;
             let mut task = self.task.lock().unwrap_or_else(PoisonError::into_inner);
             task.spawn(follow(store.clone(), services.clone()));
@@ -86,17 +88,17 @@ pub(super) struct Server {
     pub(super) forwarder: Forwarder,
     pub(super) hosts: Arc<HostnameCache>,
     pub(super) runtime: Handle,
-    /// Knows who is a container.
+    /// Used to recognize queries from containers.
     pub(super) containers: Arc<OnceLock<Box<dyn ContainerNetworks>>>,
 }
 
 impl Server {
-    /// What own answers are made of: they are good as long as it stays.
+    /// Version of the service cache. Cached responses are valid until it changes.
     pub(super) fn version(&self) -> u64 {
         self.services.version()
     }
 
-    /// Whether a question comes from this host, or from a container of its engine, to this address.
+    /// Whether a query sent to `local_ip` comes from this host or one of its containers.
     pub(super) fn is_local(&self, from: IpAddr, local_ip: IpAddr) -> bool {
         let from = from.to_canonical();
         let is_local_container = || {
@@ -127,7 +129,8 @@ impl Server {
             .inspect(|services| answer_query(services, query, &context))
     }
 
-    /// The answer by UDP if nobody else has to be asked; none for what is no question, too.
+    /// Builds a UDP response from the cache alone. Returns `None` if a lookup or forwarding is needed, or the
+    /// message is not a query.
     pub(super) fn local_response(
         &self,
         query: &[u8],
@@ -140,13 +143,14 @@ impl Server {
         }
     }
 
-    /// The services are known, as far as they can be.
+    /// Whether the initial attempt to load the services has finished.
     pub(super) fn is_ready(&self) -> bool {
         self.cache_sync.started.initialized()
     }
 
-    /// Answers when that may take its time. Others are asked only for those on this host and in containers of its engine: for
-    /// the world this is no resolver. `asked` is the address of this host that the question came to.
+    /// The slow path, which may resolve hostnames or forward the query. Only queries from this host and its
+    /// containers are forwarded, so this is not an open resolver. `local_ip` is the query's destination
+    /// address.
     pub(super) async fn answer(
         &self,
         query: &[u8],
@@ -175,7 +179,7 @@ impl Server {
         answer.or_else(|| error_response(query, ResponseCode::ServFail))
     }
 
-    /// The same, with the addresses of all hosts.
+    /// Like `reply`, but first resolves any hostnames that the response needs.
     async fn reply_with_hosts(&self, query: &[u8], context: (bool, bool)) -> QueryOutcome {
         let mut reply = self.reply(query, context, None, Some(&self.hosts));
         for _ in 0..MAX_LOOKUP_ROUNDS {
@@ -188,7 +192,7 @@ impl Server {
         reply
     }
 
-    /// Tells the addresses in the networks of this process's containers.
+    /// Returns a matcher for addresses in the local container networks.
     async fn networks(&self) -> NetworkMatcher {
         match self.containers.get() {
             Some(networks) => networks.current().await,
@@ -196,7 +200,7 @@ impl Server {
         }
     }
 
-    /// Keeps the copy of the services no more: the store is about to go.
+    /// Stops syncing the service cache before the store shuts down.
     pub(super) fn stop(&self) {
         let mut task = self
             .cache_sync
@@ -206,7 +210,7 @@ impl Server {
         task.abort_all();
     }
 
-    /// Does what has to wait for others.
+    /// Runs slow-path work on the Tokio runtime.
     pub(super) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         self.runtime.spawn(work);
     }

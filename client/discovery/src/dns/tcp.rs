@@ -1,4 +1,4 @@
-//! Answers connections on one port until the task ends.
+//! DNS over TCP: serves one listener until the task is aborted.
 
 use std::collections::VecDeque;
 use std::io;
@@ -13,18 +13,18 @@ use tokio::time::{sleep, timeout};
 
 use super::server::{MAX_QUERY_BYTES, Server};
 
-/// Connections at the same time; for another one the oldest is closed, so that slow ones keep nobody out.
+/// Maximum concurrent connections. At the limit the oldest is closed, so that slow clients cannot lock others out.
 const MAX_CONNECTIONS: usize = 256;
 
-/// How long a connection may take for a question, or to take an answer; then it is closed.
+/// Timeout for reading a query or writing a response, after which the connection is closed.
 const IO_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The pause after a socket has failed, so that a lasting failure does not take all of a processor.
+/// Delay after a socket error, so that a persistent error does not cause a busy loop.
 const ERROR_BACKOFF: Duration = Duration::from_millis(100);
 
-/// Answers all connections.
+/// Accepts and serves TCP connections.
 pub(super) async fn serve(listener: TcpListener, server: Arc<Server>) {
-    // Ends with this future.
+    // Dropping this future aborts all connection tasks.
     let mut connections = JoinSet::new();
     let mut oldest_first: VecDeque<AbortHandle> = VecDeque::new();
     loop {
@@ -40,12 +40,12 @@ pub(super) async fn serve(listener: TcpListener, server: Arc<Server>) {
                 let server = Arc::clone(&server);
                 oldest_first.push_back(connections.spawn(async move {
                     if let Err(error) = serve_connection(stream, from.ip(), &server).await {
-                        tracing::debug!(%error, "a connection of a DNS client ended");
+                        tracing::debug!(%error, "DNS client connection closed");
                     }
                 }));
             }
             Err(error) => {
-                tracing::debug!(%error, "a socket of DNS failed");
+                tracing::debug!(%error, "DNS socket error");
                 sleep(ERROR_BACKOFF).await;
             }
         }

@@ -1,4 +1,4 @@
-//! Texts by DNS: what is told of instances, and how old the copy of the services is.
+//! TXT records: instance metadata and the staleness of the service cache.
 
 use std::time::UNIX_EPOCH;
 
@@ -10,19 +10,19 @@ use hickory_resolver::proto::rr::{RData, Record, RecordType};
 use super::answer::TTL;
 use crate::services::{Instance, Services};
 
-/// The name that tells of the copy; no service has one that begins so.
+/// Label of the cache status record. Service names cannot start with an underscore.
 pub(super) const STATUS_LABEL: &[u8] = b"_status";
 
-/// The longest text of a record, in bytes; the limit of DNS. A longer one is left out, which the record says.
+/// The DNS limit for one TXT string, in bytes. Longer strings are omitted and counted in `left-out=`.
 const MAX_STRING_BYTES: usize = 255;
 
-/// Texts of one record; it says how many there are beyond them.
+/// Maximum strings per TXT record. The rest are counted in `left-out=`.
 const MAX_STRINGS: usize = 32;
 
-/// Instances of one answer, which says how many there are beyond them. These are asked for by their names.
+/// Maximum instances per response. The rest are counted in `more=` and can be queried by name.
 const MAX_INSTANCES: usize = 64;
 
-/// One record for each instance: its name, its id, its tags, its attributes.
+/// One TXT record per instance, with its name, ID, tags and attributes.
 pub(super) fn instance_records<'a>(
     query: &Query,
     mut instances: impl Iterator<Item = &'a Instance>,
@@ -49,7 +49,7 @@ pub(super) fn instance_records<'a>(
     records
 }
 
-/// Whether the answers are those of the store as it is, or since when they are old.
+/// The status TXT record: whether the cache is current, or since when it has been stale.
 pub(super) fn status(query: &Query, services: Option<&Services>) -> Vec<Record> {
     if ![RecordType::TXT, RecordType::ANY].contains(&query.query_type) {
         return Vec::new();

@@ -1,4 +1,4 @@
-//! Answers datagrams, on threads of their own: nothing but the kernel stands between a question and its answer.
+//! DNS over UDP, served by dedicated threads that call the kernel directly.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -19,38 +19,36 @@ use tokio::sync::Semaphore;
 use super::cache::ResponseCache;
 use super::server::{MAX_QUERY_BYTES, Server};
 
-/// Threads of one port: one for two processors, as those who ask need some too, but not more than these. Each waits for
-/// questions, and does nothing else.
+/// Maximum worker threads per socket. Below this, one thread per two CPUs is used, leaving CPU time for clients.
 const MAX_THREADS: usize = 4;
 
-/// Questions that are taken from the kernel together, and answers that are handed to it together: under load that is half of the
-/// work. Further ones wait in the kernel.
+/// Datagrams per `recvmmsg` or `sendmmsg` call. Batching halves the work under load.
 const BATCH_SIZE: usize = 32;
 
-/// Questions that wait for others at the same time; further ones are dropped, and asked again by whoever asks.
+/// Maximum concurrent queries waiting for upstream servers. Excess queries are dropped, and clients retry.
 const MAX_FORWARDED_QUERIES: usize = 1024;
 
-/// The pause after a socket has failed, so that a lasting failure does not take all of a processor.
+/// Delay after a socket error, so that a persistent error does not cause a busy loop.
 const ERROR_BACKOFF: Duration = Duration::from_millis(100);
 
-/// Where the kernel says who asks, and is told whom to answer.
+/// Message headers for `recvmmsg` and `sendmmsg`, which hold the client addresses.
 type Headers = MultiHeaders<SockaddrStorage>;
 
-/// The length of a question, who asks, and at which address of this host if the port has them all.
+/// A query's length, its source address, and its destination IP if the socket is bound to the wildcard address.
 type ReceivedQuery = (usize, SockaddrStorage, Option<IpAddr>);
 
-/// Answers until it is dropped.
+/// Serves DNS on a UDP socket until dropped.
 #[derive(Debug)]
 pub(super) struct UdpServer(Arc<UdpServerState>);
 
 #[derive(Debug)]
 struct UdpServerState {
     socket: UdpSocket,
-    /// The port stands at all addresses: this is the one that means them all.
+    /// The wildcard address, if the socket is bound to it.
     wildcard: Option<IpAddr>,
     bind_ip: IpAddr,
     server: Arc<Server>,
-    /// For those who ask from this host, and for all others.
+    /// Separate response caches for remote and local clients.
     caches: [ResponseCache; 2],
     forwarded: Arc<Semaphore>,
     drops: DropCounter,
@@ -58,7 +56,7 @@ struct UdpServerState {
 }
 
 impl UdpServer {
-    /// Begins to answer.
+    /// Starts the worker threads.
     pub(super) fn serve(socket: UdpSocket, server: Arc<Server>) -> io::Result<Self> {
         let own = socket.local_addr()?;
         enlarge_recv_buffer(&socket)?;
@@ -88,7 +86,7 @@ impl UdpServer {
 impl Drop for UdpServer {
     fn drop(&mut self) {
         self.0.stopping.store(true, Ordering::Relaxed);
-        // A word to each thread that waits for one; with a full queue none waits.
+        // Wake each blocked thread with an empty datagram. If the receive queue is full, no thread is blocked.
         if let Ok(mut own) = self.0.socket.local_addr() {
             if own.ip().is_unspecified() {
                 own.set_ip(match own {
@@ -110,21 +108,21 @@ impl UdpServerState {
         let sent = &mut MultiHeaders::preallocate(BATCH_SIZE, self.wildcard.map(|_| send_cmsg_buffer()));
         while !self.stopping.load(Ordering::Relaxed) {
             match self.receive(&mut queries) {
-                // The word to end is no question: nothing is begun for it.
+                // Do not treat the shutdown wake-up datagram as a query.
                 Ok(_) if self.stopping.load(Ordering::Relaxed) => {}
                 Ok(received) => self.handle_batch(&queries, &received, sent, &mut responses),
                 Err(Errno::EINTR) => {}
                 Err(error) => {
-                    tracing::debug!(%error, "a socket of DNS failed");
+                    tracing::debug!(%error, "DNS socket error");
                     thread::sleep(ERROR_BACKOFF);
                 }
             }
         }
     }
 
-    /// Waits for a question, and takes all that are there.
+    /// Blocks until a query arrives, then receives a batch of pending queries.
     fn receive(&self, queries: &mut [[u8; MAX_QUERY_BYTES]]) -> nix::Result<Vec<ReceivedQuery>> {
-        // New ones each time: the kernel leaves in them only as much room for its words as the last ones took.
+        // Allocate fresh headers each time: the kernel shrinks their buffer lengths to the size the last call used.
         let mut headers = Headers::preallocate(BATCH_SIZE, Some(recv_cmsg_buffer()));
         let slices = queries.iter_mut().map(|query| [IoSliceMut::new(query)]);
         let mut slices: Vec<[IoSliceMut<'_>; 1]> = slices.collect();
@@ -147,7 +145,7 @@ impl UdpServerState {
             .collect())
     }
 
-    /// Answers at once what can be, and has the rest answered later.
+    /// Answers queries inline where possible and defers the rest to async tasks.
     fn handle_batch(
         self: &Arc<Self>,
         queries: &[[u8; MAX_QUERY_BYTES]],
@@ -199,13 +197,13 @@ impl UdpServerState {
             if let Some(response) = port.server.answer(&query, false, client).await
                 && let Err(error) = send_from(&port.socket, &response, local_ip, from)
             {
-                tracing::debug!(%error, "a DNS answer was not sent");
+                tracing::debug!(%error, "cannot send DNS response");
             }
             drop(permit);
         });
     }
 
-    /// Sends answers to those who asked at one address. One that cannot be sent keeps no other back.
+    /// Sends a batch of responses from one local address. A failed send does not block the rest.
     fn send(
         &self,
         headers: &mut Headers,
@@ -231,7 +229,7 @@ impl UdpServerState {
             done += match sent {
                 Ok(sent) => sent.count().max(1),
                 Err(error) => {
-                    tracing::debug!(%error, "a DNS answer was not sent");
+                    tracing::debug!(%error, "cannot send DNS response");
                     1
                 }
             };

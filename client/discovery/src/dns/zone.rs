@@ -1,14 +1,14 @@
-//! The domain of all services.
+//! The DNS zone that contains all service names.
 
 use anyhow::bail;
 use hickory_resolver::proto::rr::Name;
 
-/// The domain that `--dns-suffix` names.
+/// The domain set by `--dns-suffix`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Zone(Name);
 
 impl Zone {
-    /// Reads it; an empty text is none.
+    /// Parses a domain. Returns `None` for an empty string.
     pub fn parse(text: &str) -> anyhow::Result<Option<Self>> {
         let bare = text.trim().trim_matches('.').to_ascii_lowercase();
         if bare.is_empty() {
@@ -26,7 +26,7 @@ impl Zone {
         &self.0
     }
 
-    /// The parts in front of the domain; none for a name of another one.
+    /// The labels before the zone suffix; `None` if the name is outside the zone.
     pub(super) fn strip<'a>(&self, name: &'a Name) -> Option<Vec<&'a [u8]>> {
         let mut labels: Vec<&[u8]> = name.iter().collect();
         let before = labels.len().checked_sub(self.0.iter().count())?;
@@ -38,7 +38,7 @@ impl Zone {
         is_ours.then_some(labels)
     }
 
-    /// The name with these parts in front of the domain; none when it is too long or no name.
+    /// Prepends these labels to the zone name; `None` if the result is too long or invalid.
     pub(super) fn name_of(&self, labels: &[&[u8]]) -> Option<Name> {
         Name::from_labels(labels.iter().copied().chain(self.0.iter())).ok()
     }

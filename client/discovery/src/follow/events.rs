@@ -1,8 +1,9 @@
-//! What happens to a key, one event after the other.
+//! A resumable stream of v2 watch events for a key.
 //!
-//! Each event costs a long poll. Whoever follows a key for good asks for Berth's notices of progress: the first one shows that the
-//! store is no etcd, and from then on a stream brings the events. The notices keep the index within the store's history while
-//! only other keys change, and tell a quiet member from one that hangs.
+//! By default each event takes one long poll. Long-lived watchers request Berth's progress notifications: the
+//! first one shows that the store is Berth rather than etcd, and the watch switches to streaming. The
+//! notifications keep the watch index within the event history while only other keys change, and distinguish
+//! an idle member from a hung one.
 
 use std::time::Duration;
 
@@ -11,60 +12,61 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::error_codes::{HISTORY_CLEARED, KEY_NOT_FOUND};
 
-/// Longest wait for an event; then it is waited for anew. A member that vanished without a word ends no connection.
+/// Timeout after which a watch is reissued, because a member that dies silently does not close its connections.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Most seconds between two notices of progress: the store's history has 1,000 events, and a hundred hosts make 45 a second.
+/// Maximum seconds between progress notifications. The event history holds 1,000 events, and 100 hosts
+/// produce 45 per second.
 const MAX_PROGRESS_INTERVAL_SECS: u64 = 10;
 
-/// The action of a notice of progress.
+/// The `action` value of a progress notification.
 const PROGRESS: &str = "progress";
 
-/// How the next event comes.
+/// How the next event is received.
 #[derive(Debug)]
 enum WatchMode {
     LongPoll,
-    /// A member has just told of its progress.
+    /// A progress notification has just arrived, so open a stream next.
     NewStream,
-    /// With the time when it was last heard.
+    /// An open stream and the time of its last message.
     Stream(EventStream, Instant),
 }
 
-/// A watch of a key that goes on after every failure.
+/// A key watch that resumes after failures.
 #[derive(Debug)]
 pub struct ResumableWatch {
     store: EtcdClient,
     key: String,
-    /// Everything below the key, too.
+    /// Also watch all keys under the key.
     recursive: bool,
-    /// The first index of interest; none is from now on.
+    /// The next index to watch from; `None` starts at the current index.
     next: Option<u64>,
-    /// The store has come so far.
+    /// The latest store index seen.
     last_index: u64,
-    /// The last request failed: the store may be another one by now.
+    /// The last request failed, so the store may have been replaced or restored since.
     has_failed: bool,
-    /// Longest silence of a member.
+    /// How long to wait for any message from the member.
     idle_timeout: Duration,
-    /// Seconds between two notices of progress; none are asked for without it.
+    /// Seconds between progress notifications; `None` disables them.
     progress: Option<u64>,
-    /// The store sends notices of progress, so a silence is a failure.
+    /// The store sends progress notifications, so a timeout is a failure.
     expects_progress: bool,
     mode: WatchMode,
 }
 
-/// What comes next.
+/// An item returned by the watch.
 #[derive(Debug)]
 pub enum EventOrGap {
     /// The next event.
     Event(Box<KeyAnswer>),
-    /// The store answers again after a failure, and nothing was missed.
+    /// The watch resumed after a failure without missing events.
     Resumed,
-    /// Some events cannot be had any more, for this reason. Those from now on follow.
+    /// Events were lost for the given reason. The watch continues from the current index.
     Gap(String),
 }
 
 impl ResumableWatch {
-    /// Those from the first one that has at least this index, or from now on.
+    /// Watches from index `from` (inclusive), or from the current index if `None`.
     pub fn new(store: &EtcdClient, key: &str, recursive: bool, from: Option<u64>) -> Self {
         Self {
             store: store.clone(),
@@ -80,8 +82,8 @@ impl ResumableWatch {
         }
     }
 
-    /// The same for a reader that stays and keeps up: by a stream where the store is Berth's. After `patience` without a word of
-    /// a member it is asked anew.
+    /// Enables streaming if the store is Berth, for long-lived readers that keep up. Reconnects after
+    /// `idle_timeout` without a message.
     #[must_use]
     pub fn streaming(self, idle_timeout: Duration) -> Self {
         Self {
@@ -91,7 +93,7 @@ impl ResumableWatch {
         }
     }
 
-    /// The same for a store that is known to be Berth's.
+    /// Like `streaming`, for a store that is known to be Berth.
     #[must_use]
     pub fn streaming_from_berth(self, idle_timeout: Duration) -> Self {
         Self {
@@ -100,7 +102,7 @@ impl ResumableWatch {
         }
     }
 
-    /// Waits for the next one. It may be dropped and called again, also after a failure: nothing is missed by that.
+    /// Waits for the next event. Cancel-safe, and may be called again after an error without missing events.
     pub async fn next(&mut self) -> Result<EventOrGap, Failures> {
         loop {
             if self.has_failed || self.next.is_none() {
@@ -109,7 +111,7 @@ impl ResumableWatch {
                 self.last_index = now;
                 if was_reset {
                     (self.next, self.has_failed) = (Some(now + 1), false);
-                    return Ok(EventOrGap::Gap("the store has begun anew".to_owned()));
+                    return Ok(EventOrGap::Gap("the store was reset".to_owned()));
                 }
                 self.next.get_or_insert(now + 1);
                 if std::mem::take(&mut self.has_failed) {
@@ -119,7 +121,7 @@ impl ResumableWatch {
             match self.receive().await {
                 Ok(Some(notice)) if notice.event.action == PROGRESS => {
                     self.expects_progress = true;
-                    // A member that is behind tells of less than was seen.
+                    // A lagging member may report an index lower than one already seen.
                     self.last_index = self.last_index.max(notice.event.node.modified_index);
                     self.next = self.next.max(Some(notice.event.node.modified_index + 1));
                     if matches!(self.mode, WatchMode::LongPoll) {
@@ -148,8 +150,8 @@ impl ResumableWatch {
         KeysCall::watch(&self.key, self.recursive, self.next).query_if(PROGRESS, self.progress)
     }
 
-    /// An event or a notice of progress; none if the store has to be asked anew. Whatever ends a stream, a long poll follows, which
-    /// tries all members and learns what the store has to say.
+    /// Receives an event or progress notification; `None` means the caller should retry. When a stream ends,
+    /// falls back to a long poll, which tries all members and surfaces any store error.
     async fn receive(&mut self) -> Result<Option<KeyAnswer>, Failures> {
         match &mut self.mode {
             WatchMode::LongPoll => {
@@ -171,7 +173,7 @@ impl ResumableWatch {
                         *received = Instant::now();
                         return Ok(Some(response));
                     }
-                    // The next connection may lead to a store that was recovered or restored, and has another history.
+                    // The next connection may reach a recovered or restored store with a different history.
                     Ok(Ok(None) | Err(_)) | Err(_) => self.has_failed = true,
                 }
                 self.mode = WatchMode::LongPoll;
@@ -181,7 +183,7 @@ impl ResumableWatch {
     }
 }
 
-/// The index of the store, read so that no member tells an older one than another did before.
+/// Reads the store index with a quorum read, so that it never goes backwards across members.
 async fn index(store: &EtcdClient, key: &str) -> Result<u64, Failures> {
     match store.send(&KeysCall::get(key, false, false, true)).await {
         Ok(response) => Ok(response.index),
@@ -189,12 +191,12 @@ async fn index(store: &EtcdClient, key: &str) -> Result<u64, Failures> {
     }
 }
 
-/// The number of the store's refusal.
+/// The store's error code, if it rejected the request.
 pub fn code(failures: &Failures) -> Option<u16> {
     failures.refusal()?.store_code()
 }
 
-/// The index of the store that does not have a key; none for other failures.
+/// The store index from a "key not found" error; `None` for other errors.
 pub fn not_found_index(failures: &Failures) -> Option<u64> {
     if let SdkError::Store {
         code: KEY_NOT_FOUND,
@@ -219,7 +221,7 @@ mod tests {
 
     use super::*;
 
-    /// Lets the events run until they have come so far; none of them is due.
+    /// Polls the watch until it reaches this index, asserting that it returns no event.
     async fn poll_until_index(events: &mut ResumableWatch, index: u64) {
         let deadline = Instant::now() + Duration::from_secs(20);
         while events.last_index < index || !matches!(events.mode, WatchMode::Stream(..)) {

@@ -1,4 +1,4 @@
-//! Waits for changes of keys that were read.
+//! Watches previously read keys for changes.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,19 +11,19 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{Debounce, EventOrGap, ResumableWatch};
 
-/// Most watches at a time, each of which is a connection. Beyond it directories are watched in place of what is in them.
+/// Maximum concurrent watches, each of which uses a connection. Above it, parent directories are watched instead.
 const MAX_WATCHES: usize = 64;
 
-/// Pause before all is read anew when a watch has failed: a store that can be read and not be watched is not asked all the time.
+/// Delay before relisting after a watch fails. Avoids a busy loop if reads succeed but watches fail.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Most keys whose end is remembered until somebody asks.
+/// Maximum number of expired keys buffered for the caller.
 const MAX_EXPIRED_KEYS: usize = 10_000;
 
-/// Watches of what was read. They end with it.
+/// A set of watches, cancelled on drop.
 #[derive(Debug)]
 pub struct Watches {
-    /// Ends the tasks when it goes.
+    /// Aborts the watch tasks on drop.
     _tasks: JoinSet<()>,
     state: Arc<WatchState>,
 }
@@ -31,12 +31,12 @@ pub struct Watches {
 #[derive(Debug, Default)]
 struct WatchState {
     changed: Notify,
-    /// Keys that went because their time was over.
+    /// Keys whose TTL expired.
     expired: Mutex<Vec<String>>,
 }
 
 impl Watches {
-    /// Watches keys and everything below them, each from the first change after an index.
+    /// Watches each key recursively, starting after its given index.
     pub fn new(store: &EtcdClient, keys: BTreeMap<String, u64>) -> Self {
         let state = Arc::<WatchState>::default();
         let mut tasks = JoinSet::new();
@@ -46,32 +46,33 @@ impl Watches {
         Self { _tasks: tasks, state }
     }
 
-    /// Returns when something has changed and it is quiet again.
+    /// Waits for a change followed by the debounce period.
     pub async fn changed(&self, debounce: Debounce) {
         self.changes().await;
         self.wait_until_quiet(debounce).await;
     }
 
-    /// Returns when something has changed.
+    /// Waits for a change.
     pub(super) async fn changes(&self) {
         self.state.changed.notified().await;
     }
 
-    /// Returns when nothing more changes, or after the longest wait for that.
+    /// Waits until changes stop or the maximum debounce delay passes.
     pub(super) async fn wait_until_quiet(&self, debounce: Debounce) {
         let changed = &self.state.changed;
         let deadline = Instant::now() + debounce.max_delay;
         while let Ok(Ok(())) = timeout_at(deadline, timeout(debounce.quiet, changed.notified())).await {}
     }
 
-    /// The keys that went because their time was over.
+    /// Takes the keys that expired since the last call.
     pub fn expired(&self) -> Vec<String> {
         let mut expired = self.state.expired.lock().unwrap_or_else(PoisonError::into_inner);
         std::mem::take(&mut *expired)
     }
 }
 
-/// Tells of each change. It ends when all has to be read anew: the store is away, or its history does not reach back.
+/// Signals each change. Exits when a relist is needed: the store is unreachable or the watch index has left
+/// its history.
 async fn follow(store: EtcdClient, key: String, index: u64, state: Arc<WatchState>) {
     let mut events = ResumableWatch::new(&store, &key, true, Some(index + 1));
     loop {
@@ -93,7 +94,8 @@ async fn follow(store: EtcdClient, key: String, index: u64, state: Arc<WatchStat
     state.changed.notify_one();
 }
 
-/// The same keys, or directories that have them. What is hidden would not be seen from above.
+/// Replaces keys with their parent directories until they fit the watch limit. Hidden keys are kept, since a
+/// parent watch would miss them.
 fn coalesce_keys(mut keys: BTreeMap<String, u64>) -> BTreeMap<String, u64> {
     while keys.len() > MAX_WATCHES {
         let depth = |key: &String| visible_parent(key).map(|_| key.matches('/').count());
@@ -112,7 +114,7 @@ fn coalesce_keys(mut keys: BTreeMap<String, u64>) -> BTreeMap<String, u64> {
     keys
 }
 
-/// The directory from which a key is seen.
+/// The parent directory, if a watch on it would report this key.
 fn visible_parent(key: &str) -> Option<&str> {
     let (above, name) = key.rsplit_once('/')?;
     let is_visible = !name.is_empty() && !name.starts_with('_');
@@ -137,7 +139,7 @@ mod tests {
             quiet: LONG,
             max_delay: LONG,
         };
-        // Without a directory nobody is asked.
+        // With no directories, the follower sends no requests.
         let mut follower = Follower::new(&store, Vec::new(), debounce);
         drop(follower.next().await.expect("a list"));
         let watches = follower.watches.as_ref().expect("watches");

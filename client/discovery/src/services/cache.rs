@@ -1,4 +1,4 @@
-//! A copy of the keys below the directory of services, in the form that answers need.
+//! In-memory cache of the keys under the services directory, indexed for DNS lookups.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -15,74 +15,74 @@ use super::claims::{Claim, LocalContainers, id_of};
 use super::instances::{Instance, Instances, ReachabilityMap, parse_documents};
 use crate::announce::{INSTANCES, parse_endpoint_key};
 
-/// The copy that all answers come from, and that one task keeps up to date.
+/// Shared handle to the service cache, which one task keeps up to date.
 #[derive(Debug, Clone)]
 pub struct SharedServices {
     directory: Arc<str>,
     services: Arc<RwLock<Services>>,
     changed: watch::Sender<()>,
-    /// Goes up with each change.
+    /// Incremented on every change.
     changes: Arc<AtomicU64>,
-    /// Where this process has an engine.
+    /// Set if this process runs an engine.
     local_containers: Arc<OnceLock<LocalContainers>>,
 }
 
-/// The services by their names in small letters.
+/// Services by lowercase name.
 #[derive(Debug, Default)]
 pub struct Services {
-    /// The store was read once at least.
+    /// The cache has been loaded from the store at least once.
     is_loaded: bool,
     by_name: BTreeMap<Vec<u8>, Service>,
     instances: Instances,
     stale_since: Option<SystemTime>,
 }
 
-/// The ports of all instances of a service, by their keys. There is at least one.
+/// The endpoints of all instances of a service, by key. Never empty.
 #[derive(Debug, Default)]
 pub struct Service(BTreeMap<String, Endpoint>);
 
-/// One port of an instance, and where it is reached.
+/// One port of an instance and the address that reaches it.
 #[derive(Debug)]
 pub struct Endpoint {
     /// The port inside the container.
     pub port: u16,
     /// `tcp`, `udp` or `sctp`.
     pub protocol: String,
-    /// Where it is reached.
+    /// The IP address or hostname to connect to.
     pub host: Host,
-    /// The port at the host.
+    /// The port to connect to on `host`.
     pub host_port: u16,
-    /// The container's own address, if it is on this host and `host` is where its port is published.
+    /// The container's own address, if the container is local and `host` refers to a published port.
     pub(crate) direct: Option<SocketAddr>,
-    /// The address is on a bridge of its host.
+    /// The address is on a bridge network of the instance's host.
     pub(super) on_bridge: bool,
-    /// Its key goes unless it is renewed, as those of engines do.
+    /// The key has a TTL, as all keys written by engines do.
     expires: bool,
     pub(super) claim: Claim,
-    /// Those of the lists that this one is the first of, by its key.
+    /// Round-robin counters for responses in which this endpoint has the lowest key.
     pub round_robin: RoundRobinCounters,
 }
 
-/// How often lists were answered, so that each can begin with the next instance.
+/// Response counters that rotate which instance is listed first.
 #[derive(Debug, Default)]
 pub struct RoundRobinCounters {
-    /// Lists of addresses.
+    /// Counter for A and AAAA responses.
     pub address_queries: AtomicUsize,
-    /// Lists of ports.
+    /// Counter for SRV responses.
     pub srv_queries: AtomicUsize,
 }
 
 /// The host of an endpoint.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Host {
-    /// By its address.
+    /// An IP address.
     Address(IpAddr),
-    /// What `--advertise-host` may be.
+    /// A hostname, as allowed by `--advertise-host`.
     Name(Name),
 }
 
 impl SharedServices {
-    /// A copy of what is below `directory`, which has no slash at its end; nothing is known yet.
+    /// Creates an empty cache for `directory`, which must not end with a slash.
     pub fn new(directory: &str) -> Self {
         Self {
             directory: directory.into(),
@@ -93,11 +93,11 @@ impl SharedServices {
         }
     }
 
-    /// The containers of this process's own engine are these: an address of theirs leads to nobody else. It must run in a Tokio
-    /// runtime.
+    /// Connects the cache to the local engine's containers, so that their addresses are never returned for
+    /// other instances. Requires a Tokio runtime.
     pub fn set_local_containers(&self, local_containers: LocalContainers) {
         let (services, mut container_changes) = (self.clone(), local_containers.changes.clone());
-        // There is one engine in a process.
+        // Set only once, since a process has a single engine.
         if self.local_containers.set(local_containers).is_ok() {
             tokio::spawn(async move {
                 while container_changes.changed().await.is_ok() {
@@ -112,36 +112,36 @@ impl SharedServices {
         self.local_containers.get()
     }
 
-    /// Tells of each change from here on.
+    /// Subscribes to future changes.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
     }
 
-    /// The directory that it is a copy of.
+    /// The store directory that is cached.
     pub fn directory(&self) -> &str {
         &self.directory
     }
 
-    /// Looks at the copy; there is none before the store was read.
+    /// Runs a closure on the cached services, passing `None` until the cache is first loaded.
     pub fn inspect<T>(&self, look: impl FnOnce(Option<&Services>) -> T) -> T {
-        // Every change leaves whole entries behind.
+        // Lock poisoning is harmless: every update replaces whole entries.
         let services = self.services.read().unwrap_or_else(PoisonError::into_inner);
         look(Some(&*services).filter(|services| services.is_loaded))
     }
 
-    /// A number that is another one after each change: what was made of the copy before is good as long as it stays.
+    /// A version that increases on every change. Data derived from the cache is valid until it changes.
     pub fn version(&self) -> u64 {
         self.changes.load(Ordering::Acquire)
     }
 
     fn begin_change(&self) -> RwLockWriteGuard<'_, Services> {
         let services = self.services.write().unwrap_or_else(PoisonError::into_inner);
-        // Whoever looks at the copy from here on waits for the change.
+        // Bump the version under the write lock, so that readers who see it also see the change.
         self.changes.fetch_add(1, Ordering::Release);
         services
     }
 
-    /// Notes since when the store cannot say whether the copy is up to date; none when it is. Returns whether that is news.
+    /// Marks the cache as stale since the given time, or as current for `None`. Returns whether that state changed.
     pub fn set_stale(&self, since: Option<SystemTime>) -> bool {
         let services = self.services.read().unwrap_or_else(PoisonError::into_inner);
         let changed = services.stale_since.is_some() != since.is_some();
@@ -152,12 +152,12 @@ impl SharedServices {
         changed
     }
 
-    /// The directory of the documents about instances.
+    /// The store directory of instance documents.
     pub(super) fn instances_directory(&self) -> String {
         format!("{}/{INSTANCES}", self.directory)
     }
 
-    /// Takes over the whole directory of documents, or nothing where there is none.
+    /// Replaces all instance documents with a directory listing; `None` clears them.
     pub fn replace_instances(&self, directory: Option<&Node>) {
         let nodes = directory.iter().flat_map(|directory| &directory.nodes);
         let nodes = nodes.flat_map(|service| &service.nodes);
@@ -167,7 +167,7 @@ impl SharedServices {
         services.resolve_all_owners();
     }
 
-    /// Takes over one change of a document.
+    /// Applies a watch event for an instance document.
     pub(super) fn apply_instance_event(&self, response: &KeyAnswer) {
         let directory = self.instances_directory();
         let node = &response.event.node;
@@ -185,13 +185,13 @@ impl SharedServices {
         }
     }
 
-    /// The addresses on bridges of other hosts, with the names of their networks.
+    /// The bridge addresses of remote instances, with their network namespace IDs.
     pub(super) fn bridge_addresses(&self) -> BTreeSet<(String, Ipv4Addr)> {
         let services = self.services.read().unwrap_or_else(PoisonError::into_inner);
         services.instances.bridge_addresses()
     }
 
-    /// Notes where these lead from here.
+    /// Records which bridge addresses are reachable from this host.
     pub(super) fn update_reachability(&self, routes: &ReachabilityMap) {
         let mut services = self.begin_change();
         if services.instances.update_reachability(routes) {
@@ -200,7 +200,7 @@ impl SharedServices {
         }
     }
 
-    /// Takes over a whole list: the directory, or nothing where there is none.
+    /// Replaces all services with a directory listing; `None` clears them.
     pub fn replace(&self, directory: Option<&Node>) {
         let mut nodes = Vec::new();
         let listed = directory.iter().flat_map(|directory| &directory.nodes);
@@ -218,7 +218,7 @@ impl SharedServices {
         self.changed.send_replace(());
     }
 
-    /// Takes over one change.
+    /// Applies a watch event for a service key.
     pub fn apply_event(&self, response: &KeyAnswer) {
         let node = &response.event.node;
         let mut services = self.begin_change();
@@ -234,12 +234,12 @@ impl SharedServices {
 }
 
 impl Services {
-    /// Finds a service without regard to case.
+    /// Finds a service by name, ignoring case.
     pub fn find(&self, name: &[u8]) -> Option<&Service> {
         self.by_name.get(&name.to_ascii_lowercase())
     }
 
-    /// What is told of the instances of a service, without regard to case; nothing by older engines.
+    /// Instance metadata for a service name, ignoring case. Older engines publish none.
     pub fn instances<'a>(&'a self, service: &[u8]) -> impl Iterator<Item = &'a Instance> + use<'a> {
         let name = String::from_utf8_lossy(service).to_ascii_lowercase();
         self.instances.of_service(&name)
@@ -252,7 +252,7 @@ impl Services {
             .map(|(name, service)| (name.as_slice(), service))
     }
 
-    /// Since when the store cannot say whether all this is up to date; none when it is.
+    /// The time since which the cache may be stale; `None` if it is current.
     pub fn stale_since(&self) -> Option<SystemTime> {
         self.stale_since
     }
@@ -264,7 +264,8 @@ impl Services {
         });
     }
 
-    /// Notes what a key says now, and returns the name of its service. One that says nothing of a service is not there.
+    /// Stores a key's current value and returns its service name. A value that is not a valid endpoint
+    /// removes the entry.
     fn put(&mut self, directory: &str, node: &Node) -> Option<Vec<u8>> {
         let key = node.key.as_str();
         let (name, key_name) = split_key(directory, key)?;
@@ -272,7 +273,7 @@ impl Services {
         if let Some(mut endpoint) = endpoint(key_name, node.value.as_deref()) {
             endpoint.expires = node.ttl.is_some();
             let service = self.by_name.entry(name.clone()).or_default();
-            // One that stays as it is keeps its turns.
+            // An unchanged endpoint keeps its round-robin counters.
             if service.0.get(key).is_none_or(|known| !known.is_same(&endpoint)) {
                 service.0.insert(key.to_owned(), endpoint);
             }
@@ -292,7 +293,7 @@ impl Services {
         }
     }
 
-    /// Finds out whose the addresses of a service are.
+    /// Determines the owner of each of a service's addresses.
     fn resolve_owners(&mut self, name: &[u8]) {
         let Some(Service(endpoints)) = self.by_name.get_mut(name) else {
             return;
@@ -329,14 +330,14 @@ impl Services {
 }
 
 impl Service {
-    /// Its endpoints, in the order of their keys.
+    /// The service's endpoints, in key order.
     pub fn endpoints(&self) -> impl Iterator<Item = &Endpoint> + Clone {
         self.0.values()
     }
 }
 
 impl Endpoint {
-    /// Whether its address leads to the instance, and to nobody else, from this host, where these containers are at home.
+    /// Whether the address reaches this instance, and not some other container, from this host.
     pub fn is_reachable(&self, local_containers: Option<&LocalContainers>) -> bool {
         match &self.host {
             Host::Address(address) => self.claim.reaches_owner(*address, local_containers),
@@ -344,7 +345,7 @@ impl Endpoint {
         }
     }
 
-    /// Why it is not reached, and whether nobody has been told before.
+    /// Returns why the endpoint is unreachable, and whether this is the first report.
     pub fn unreachable_reason(&self) -> Option<(String, bool)> {
         match &self.host {
             Host::Address(address) => Some(
@@ -365,7 +366,7 @@ fn is_deletion(response: &KeyAnswer) -> bool {
     ["delete", "expire", "compareAndDelete"].contains(&response.event.action.as_str())
 }
 
-/// The name of the service and what stands behind it. Hidden keys are no services, nor are names that DNS cannot ask for.
+/// Splits a key into service name and remainder. Rejects hidden keys and names that are not valid DNS labels.
 fn split_key<'a>(directory: &str, key: &'a str) -> Option<(&'a str, &'a str)> {
     let (name, key_name) = key.strip_prefix(directory)?.strip_prefix('/')?.split_once('/')?;
     let is_label = !name.starts_with('_') && !name.contains('.') && (1..=63).contains(&name.len());
@@ -395,7 +396,7 @@ pub(super) fn endpoint(key_name: &str, value: Option<&str>) -> Option<Endpoint> 
     })
 }
 
-/// A name that hosts have: letters, digits, dashes, and no number at the end, which an address would have.
+/// Parses a hostname: letters, digits and dashes, with a non-numeric last label to rule out IP addresses.
 fn host_name(text: &str) -> Option<Name> {
     let text = text.strip_suffix('.').unwrap_or(text);
     let is_valid = |c: u8| c.is_ascii_alphanumeric() || b"-_.".contains(&c);
@@ -425,10 +426,10 @@ mod tests {
         });
     }
 
-    /// All that is known, in a line.
+    /// Formats the cache contents as one line.
     fn dump(services: &SharedServices) -> String {
         services.inspect(|services| {
-            let services = services.expect("a copy");
+            let services = services.expect("a loaded cache");
             let all = services.by_name.iter().flat_map(|(name, service)| {
                 let name = String::from_utf8_lossy(name);
                 service.endpoints().map(move |endpoint| {

@@ -1,4 +1,4 @@
-//! Whose an address is, as far as the store tells, and whether it leads there from this host.
+//! Tracks which instance owns an address according to the store, and whether the address reaches it from this host.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -11,46 +11,46 @@ use tokio::sync::watch;
 use crate::announce::belongs_to_service;
 use crate::reachability::{Reachability, unreachable_message};
 
-/// Who has an address.
+/// The owner of an address.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) enum AddressOwner {
-    /// Whoever wrote it by hand, or for a process that is no container, is believed.
+    /// Registered manually or for a non-container process, so it is not verified.
     #[default]
     Trusted,
-    /// One of these containers, by their short ids.
+    /// One of the containers with these short IDs.
     Containers(Vec<String>),
-    /// A container of this service, of which no engine tells more.
+    /// Some container of this service; no instance document identifies it.
     AnyOfService(String),
 }
 
-/// What is known of an address beside itself.
+/// Ownership and reachability of a registered address.
 #[derive(Debug, Default)]
 pub(crate) struct Claim {
     pub owner: AddressOwner,
     pub reachability: Reachability,
-    /// The name of its host, for people.
+    /// The owner's hostname, for messages.
     pub host: String,
-    /// It was said that the address does not lead there.
+    /// Whether the address has already been reported as unreachable.
     is_reported: AtomicBool,
 }
 
-/// Tells the id of the container that has an address in this process's engine, in whatever network.
+/// Returns the ID of the local container that has an IP address, in any network.
 pub type ContainerByAddress = Arc<dyn Fn(IpAddr) -> Option<String> + Send + Sync>;
 
-/// The containers of the engine in this process.
+/// The containers run by this process's engine.
 #[derive(Clone)]
 pub struct LocalContainers {
-    /// Who has an address.
+    /// Looks up a local container by IP address.
     pub container_at: ContainerByAddress,
-    /// Tells when that has changed.
+    /// Signals when container addresses change.
     pub changes: watch::Receiver<()>,
-    /// What is told of these containers.
+    /// The registrations of the local containers.
     pub registrations: watch::Receiver<Registrations>,
 }
 
 impl fmt::Debug for LocalContainers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Home")
+        f.write_str("LocalContainers")
     }
 }
 
@@ -64,8 +64,8 @@ impl Claim {
         }
     }
 
-    /// What the documents about an address come to for a key with it, which may name its container. `service` is that of a key
-    /// that engines write.
+    /// Merges the instance documents' claims on a key's address. `id` is the container ID in the key, if any;
+    /// `service` is set for keys written by an engine.
     pub(super) fn merge(claims: &[&Self], id: Option<&str>, service: Option<&str>) -> Self {
         let is_match = |claim: &&&Self| match (&claim.owner, id) {
             (AddressOwner::Containers(ids), Some(id)) => ids.iter().any(|known| known == id),
@@ -96,14 +96,14 @@ impl Claim {
         (&self.owner, self.reachability, &self.host) == (&other.owner, other.reachability, &other.host)
     }
 
-    /// Whether the address leads to who has it.
+    /// Whether the address reaches its registered owner from this host.
     pub(super) fn reaches_owner(&self, address: IpAddr, local_containers: Option<&LocalContainers>) -> bool {
         self.reachability == Reachability::Reachable
             && local_containers
                 .is_none_or(|local_containers| local_containers.is_consistent_with(address, &self.owner))
     }
 
-    /// Why it does not; only the first who asks has something to tell.
+    /// Returns why the address is unreachable, and whether this is the first report.
     pub(super) fn unreachable_reason(&self, address: SocketAddr) -> (String, bool) {
         let is_first_report = !self.is_reported.swap(true, Ordering::Relaxed);
         (
@@ -114,12 +114,12 @@ impl Claim {
 }
 
 impl LocalContainers {
-    /// Whether an address is that of a container here.
+    /// Whether a local container has this address.
     pub fn has_address(&self, address: IpAddr) -> bool {
         (self.container_at)(address).is_some()
     }
 
-    /// Whether an address is nobody's here, or that of the one who is said to have it.
+    /// Whether the address is unused locally or belongs to its registered owner.
     fn is_consistent_with(&self, address: IpAddr, owner: &AddressOwner) -> bool {
         let container_id = (self.container_at)(address);
         container_id.is_none_or(|container_id| {
@@ -128,7 +128,7 @@ impl LocalContainers {
     }
 }
 
-/// Whether the container that has an address here is the one who is said to have it.
+/// Whether the local container with this address is its registered owner.
 fn is_registered_owner(
     container_id: &str,
     registered: &[Arc<Registration>],
@@ -160,7 +160,7 @@ fn has_address(container: &Registration, address: IpAddr) -> bool {
     addresses.any(|found| found.ip() == address)
 }
 
-/// The short id that a key has behind the port, if it has one that a container may have.
+/// Extracts the short container ID from a `PORT-PROTOCOL.ID` key name, if present.
 pub(super) fn id_of(key_name: &str) -> Option<&str> {
     let (_, id) = key_name.split_once('.')?;
     (id.len() == crate::announce::SHORT_ID).then_some(id)
@@ -195,7 +195,7 @@ mod tests {
                 containers(&["bbbbbbbbbbbb", "aaaaaaaaaaaa"]),
                 true,
             ),
-            // It has the network of another one.
+            // The registered container shares another container's network namespace.
             ("cccccccccccc1111", containers(&["aaaaaaaaaaaa"]), true),
             (
                 "aaaaaaaaaaaa1111",

@@ -1,4 +1,4 @@
-//! Keeps the copy of the services like the store, by its watch.
+//! Keeps the service cache in sync with the store by listing and watching.
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -13,26 +13,25 @@ use crate::follow::{
     EventOrGap, IDLE_CONNECTION_TIMEOUT, RELIST_INTERVAL, ResumableWatch, not_found_index, until_multiple_of,
 };
 
-/// First pause after a failure; it doubles up to [`MAX_BACKOFF`].
+/// Initial retry delay; doubles up to [`MAX_BACKOFF`].
 const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
 
-/// Longest pause while the store is away: changes after its return are seen so much later at most.
+/// Maximum retry delay, which limits how late changes are noticed after the store recovers.
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
-/// After so long without a change all is listed anew, should the store be another one by now. With ten thousand names a list takes
-/// a fifth of a second of a processor.
+/// Relist after this long without events, in case the store was replaced. Listing 10,000 names takes 0.2 s of CPU time.
 const IDLE_RELIST_INTERVAL: Duration = Duration::from_secs(300);
 
-/// Between two questions whether the store has a leader; without one it is read and watched as ever, and nothing changes.
+/// Interval between quorum checks. Reads and watches still succeed without a leader, so they cannot detect quorum loss.
 const QUORUM_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The same while it had none: so much later it is known that all is well again.
+/// Interval between quorum checks while quorum is lost; limits how late recovery is noticed.
 const STALE_QUORUM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Between two looks at the routes of this host: so much later an address of another host's container counts, or does no more.
+/// Poll interval for this host's routes; limits how late a change in a remote container's reachability is noticed.
 const ROUTE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What is followed: two directories, as the one is hidden from whoever looks at the other.
+/// The two watched directories. `_instances` is hidden from listings and watches of its parent, so it needs its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum WatchedDirectory {
     Services,
@@ -62,7 +61,8 @@ impl WatchedDirectory {
     }
 }
 
-/// Follows the store for ever. While it is away, or has no leader, the copy stays as it is, and says that it is old.
+/// Syncs the cache forever. While the store is unreachable or has no leader, the cache keeps its contents and
+/// is marked stale.
 pub async fn follow(store: EtcdClient, services: SharedServices) {
     let store = store
         .with_limit(MAX_REQUEST_TIMEOUT)
@@ -75,7 +75,7 @@ pub async fn follow(store: EtcdClient, services: SharedServices) {
     );
 }
 
-/// Reads the services once, for whoever cannot wait for [`follow`] to do it. A failure is left to that.
+/// Loads the services once, for callers that cannot wait for [`follow`], which also handles retries.
 pub async fn read_once(store: &EtcdClient, services: &SharedServices) {
     if let Err(failures) = list(WatchedDirectory::Services, store, services).await {
         let error = failures.into_error().chain();
@@ -87,12 +87,12 @@ async fn follow_directory(part: WatchedDirectory, store: &EtcdClient, services: 
     let mut backoff = INITIAL_BACKOFF;
     let mut is_unavailable = false;
     loop {
-        // What is said of instances belongs to services that are known.
+        // Instance documents describe services that are already in the cache.
         let followed = match list(part, store, services).await {
             Ok(index) => {
                 let listed = Instant::now();
                 let watched = watch(part, store, services, index).await;
-                // A store that is read and refuses to be watched is as good as away.
+                // Keep backing off if listing succeeds but the watch fails right away.
                 if watched.is_ok() || listed.elapsed() > MAX_BACKOFF {
                     (backoff, is_unavailable) = (INITIAL_BACKOFF, false);
                 }
@@ -104,7 +104,7 @@ async fn follow_directory(part: WatchedDirectory, store: &EtcdClient, services: 
         if !std::mem::replace(&mut is_unavailable, true) && part == WatchedDirectory::Services {
             tracing::warn!(
                 error = failures.into_error().chain(),
-                "services cannot be read, those that are known stay until that works"
+                "cannot read services, using cached entries meanwhile"
             );
         }
         sleep(backoff).await;
@@ -112,7 +112,7 @@ async fn follow_directory(part: WatchedDirectory, store: &EtcdClient, services: 
     }
 }
 
-/// Marks the copy as old for as long as no majority answers.
+/// Marks the cache as stale while the store has no quorum.
 async fn monitor_quorum(store: &EtcdClient, services: &SharedServices) {
     let key = format!("{}/majority", services.instances_directory());
     let mut last = SystemTime::now();
@@ -129,7 +129,7 @@ async fn monitor_quorum(store: &EtcdClient, services: &SharedServices) {
                 if services.set_stale(Some(last)) {
                     tracing::warn!(
                         error = error.chain(),
-                        "the store has no majority, DNS answers are as old as its last word"
+                        "the store has no majority, DNS answers may be stale"
                     );
                 }
                 sleep(STALE_QUORUM_CHECK_INTERVAL).await;
@@ -138,7 +138,7 @@ async fn monitor_quorum(store: &EtcdClient, services: &SharedServices) {
     }
 }
 
-/// Keeps up to date where addresses on bridges of other hosts lead.
+/// Periodically rechecks the reachability of other hosts' bridge addresses.
 async fn poll_routes(services: &SharedServices) {
     let mut previous = ReachabilityMap::new();
     loop {
@@ -153,20 +153,20 @@ async fn poll_routes(services: &SharedServices) {
     }
 }
 
-/// Asks what only a majority of the store can answer: for a key that need not be there.
+/// Checks that the store has quorum with a quorum read of a key, which need not exist.
 pub async fn check_quorum(store: &EtcdClient, key: &str) -> Result<(), SdkError> {
     let options = GetOptions {
         quorum: true,
         ..GetOptions::default()
     };
     match store.get(key, options).await {
-        // That there is no such key is an answer, too.
+        // "Key not found" also proves that the store has quorum.
         Err(error) if !error.is_store_refusal() => Err(error),
         Ok(_) | Err(_) => Ok(()),
     }
 }
 
-/// Takes over all that is there, and returns the index of the store at which it was so.
+/// Loads the directory into the cache and returns the store index of the listing.
 async fn list(
     part: WatchedDirectory,
     store: &EtcdClient,
@@ -186,7 +186,7 @@ async fn list(
     }
 }
 
-/// Takes over each change after `index`, until all has to be listed anew.
+/// Applies each event after `index` until a relist is needed.
 async fn watch(
     part: WatchedDirectory,
     store: &EtcdClient,

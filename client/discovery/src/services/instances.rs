@@ -1,5 +1,5 @@
-//! What engines tell of each instance beside its keys: its name, tags and attributes, and whose addresses are its own. Stores
-//! without such documents, and documents that cannot be read, are as good as none.
+//! Instance metadata published by engines: name, tags, attributes and address ownership. Missing or invalid
+//! documents are ignored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -11,39 +11,39 @@ use super::claims::{AddressOwner, Claim};
 use crate::announce::{HEALTHY, InstanceDocument, PortDocument};
 use crate::reachability::{Reachability, bridge_reachability, own_network};
 
-/// An instance of a service that is found.
+/// A healthy, discoverable instance of a service.
 #[derive(Debug)]
 pub struct Instance {
-    /// The container's own name.
+    /// The container name.
     pub name: String,
-    /// Its short id.
+    /// The short container ID.
     pub id: String,
-    /// Its tags.
+    /// The instance's tags.
     pub tags: Vec<String>,
-    /// Its attributes.
+    /// The instance's attributes.
     pub attributes: BTreeMap<String, String>,
-    /// Its ports.
+    /// The instance's ports.
     pub endpoints: Vec<Endpoint>,
-    /// The network with the bridge that its addresses are on; empty where they count everywhere.
+    /// ID of the network namespace whose bridge has the instance's addresses; empty if they are valid on all hosts.
     network: String,
 }
 
-/// Where addresses on bridges of other hosts lead, by the name of their network and by address.
+/// Reachability of other hosts' bridge addresses, by network namespace ID and address.
 pub(super) type ReachabilityMap = BTreeMap<(String, Ipv4Addr), Reachability>;
 
 /// The instances of all services, by key.
 #[derive(Debug, Default)]
 pub(super) struct Instances {
     by_service: BTreeMap<String, BTreeMap<String, Instance>>,
-    /// The services that something of this name is an instance of.
+    /// Maps an instance name to the services it belongs to.
     by_name: BTreeMap<String, BTreeSet<String>>,
 }
 
-/// Documents that have been read, by service and key.
+/// Parsed instance documents as (service, key, instance).
 pub(super) type Documents = Vec<(String, String, Instance)>;
 
 impl Instances {
-    /// Those of a service, whose name is in small letters.
+    /// The instances of a service, given its lowercase name.
     pub(super) fn of_service<'a>(&'a self, service: &str) -> impl Iterator<Item = &'a Instance> + use<'a> {
         self.by_service
             .get(service)
@@ -51,7 +51,7 @@ impl Instances {
             .flat_map(BTreeMap::values)
     }
 
-    /// Those that have a name, be it their own or that of their service.
+    /// The instances whose own name or service name is `name`.
     pub(super) fn named<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Instance> {
         let services = self.by_name.get(name).into_iter().flatten();
         let others = services.filter(move |service| *service != name);
@@ -67,7 +67,7 @@ impl Instances {
         }
     }
 
-    /// Notes what a key says now. Returns the names that this is about.
+    /// Inserts or updates an instance. Returns the affected service and instance names.
     pub(super) fn put(&mut self, (service, key, instance): (String, String, Instance)) -> Vec<String> {
         let name = instance.name.to_ascii_lowercase();
         let services = self.by_name.entry(name.clone()).or_default();
@@ -77,7 +77,7 @@ impl Instances {
         vec![service, name]
     }
 
-    /// Forgets a key and all below it. Returns the names that this is about.
+    /// Removes a key recursively. Returns the affected service and instance names.
     pub(super) fn remove(&mut self, directory: &str, key: &str) -> Vec<String> {
         let below = format!("{}/", key.trim_end_matches('/'));
         let is_removed = |stored_key: &str| stored_key == key || stored_key.starts_with(&below);
@@ -113,13 +113,13 @@ impl Instances {
         names
     }
 
-    /// All addresses on bridges, with the names of the networks that these are in.
+    /// All bridge addresses, with their network namespace IDs.
     pub(super) fn bridge_addresses(&self) -> BTreeSet<(String, Ipv4Addr)> {
         let instances = self.by_service.values().flat_map(BTreeMap::values);
         instances.flat_map(Instance::bridge_addresses).collect()
     }
 
-    /// Notes where these lead. True when that is news.
+    /// Updates the reachability of bridge addresses. Returns true if anything changed.
     pub(super) fn update_reachability(&mut self, routes: &ReachabilityMap) -> bool {
         let mut changed = false;
         for instance in self.by_service.values_mut().flat_map(BTreeMap::values_mut) {
@@ -153,7 +153,7 @@ impl Instance {
     }
 }
 
-/// Asks this host where such addresses lead.
+/// Looks up each bridge address in this host's routing table.
 pub(super) fn check_reachability(bridge_addresses: BTreeSet<(String, Ipv4Addr)>) -> ReachabilityMap {
     let mut networks: BTreeMap<String, Vec<Ipv4Addr>> = BTreeMap::new();
     for (network, address) in bridge_addresses {
@@ -169,7 +169,7 @@ pub(super) fn check_reachability(bridge_addresses: BTreeSet<(String, Ipv4Addr)>)
     routes.collect()
 }
 
-/// What some keys say of instances that are found, with where their addresses lead.
+/// Parses the documents of healthy instances and checks the reachability of their addresses.
 pub(super) fn parse_documents<'a>(directory: &str, nodes: impl Iterator<Item = &'a Node>) -> Documents {
     let mut documents: Documents = nodes
         .filter_map(|node| {
@@ -210,7 +210,7 @@ fn instance(text: &str) -> Option<Instance> {
 fn port_endpoint(document: &InstanceDocument, port: &PortDocument) -> Option<Endpoint> {
     let place = format!("{}-{}", port.port, port.protocol);
     let mut endpoint = endpoint(&place, Some(port.address.as_str()))?;
-    // A process that is no container has no image.
+    // Non-container processes have no image.
     let owner = if document.image.is_empty() {
         AddressOwner::Trusted
     } else {

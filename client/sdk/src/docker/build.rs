@@ -1,4 +1,4 @@
-//! Images made by Dockerfiles.
+//! Building images from Dockerfiles.
 
 use std::collections::BTreeMap;
 
@@ -11,40 +11,40 @@ use crate::etcd::Query;
 use crate::streams::LineStream;
 use crate::transport::Call;
 
-/// How to build; what is left out is as with docker.
+/// Build options. Unset fields use Docker's defaults.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct BuildOptions {
-    /// Where the Dockerfile is in the archive.
+    /// Path of the Dockerfile within the build context.
     pub dockerfile: String,
-    /// Name of the image.
+    /// Tags for the built image.
     pub names: Vec<String>,
-    /// Values of `ARG`; without one it is as if it was not named.
+    /// `ARG` values. An entry without a value is ignored.
     pub arguments: BTreeMap<String, Option<String>>,
     /// Labels of the image.
     pub labels: BTreeMap<String, String>,
-    /// The stage that is wanted.
+    /// The build stage to target.
     pub target: Option<String>,
-    /// The network of the commands.
+    /// The network mode for `RUN` instructions.
     pub network: Option<String>,
-    /// Further hosts that they know, `NAME:IP`.
+    /// Extra `/etc/hosts` entries, as `NAME:IP`.
     pub hosts: Vec<String>,
-    /// Every step is done anew.
+    /// Do not use the build cache.
     pub no_cache: bool,
-    /// Registries are asked for images that are here.
+    /// Pull base images even if they exist locally.
     pub pull: bool,
-    /// For which platform.
+    /// The target platform.
     pub platform: Option<String>,
-    /// The header `X-Registry-Config`: who asks which registry.
+    /// The `X-Registry-Config` header: credentials per registry.
     pub registries: Option<String>,
-    /// The header `X-Berth-Secrets`: what `RUN --mount=type=secret` finds, a document of texts by id in base64.
+    /// The `X-Berth-Secrets` header: base64-encoded JSON that maps IDs to secrets for `RUN --mount=type=secret`.
     pub secrets: Option<String>,
 }
 
 impl EngineClient {
-    /// Builds an image of the files in an archive; the lines say how far it is, and the last one may be a failure.
+    /// Builds an image from a context archive. Returns progress lines, the last of which may be an error.
     ///
     /// # Errors
-    /// As every request; 400 when the Dockerfile cannot be read.
+    /// Connection or API errors; 400 if the Dockerfile is invalid.
     pub async fn build<R>(&self, archive: R, options: &BuildOptions) -> Result<LineStream, SdkError>
     where
         R: AsyncRead + Send + Unpin + 'static,

@@ -1,4 +1,4 @@
-//! Further processes in running containers, and the size of terminals.
+//! Exec sessions and terminal resizing.
 
 use berth_wire::docker::{ExecConfig, ExecInspect, ExecStart, IdResponse};
 use http::Method;
@@ -11,10 +11,10 @@ use crate::streams::Attached;
 use crate::transport::Call;
 
 impl EngineClient {
-    /// Prepares a process in a running container, and gives its id.
+    /// Creates an exec instance in a running container and returns its ID.
     ///
     /// # Errors
-    /// As every request; 409 when the container does not run or is paused.
+    /// Connection or API errors; 409 if the container is not running or is paused.
     pub async fn create_exec(&self, container: &str, config: &ExecConfig) -> Result<String, SdkError> {
         let path = format!("{API}/containers/{}/exec", escape(container));
         let call = Call::new(Method::POST, path).body("application/json", to_json(config)?);
@@ -22,19 +22,19 @@ impl EngineClient {
         Ok(created.id)
     }
 
-    /// Starts a prepared process and attaches to it.
+    /// Starts an exec instance and attaches to it.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn start_exec(&self, id: &str, start: &ExecStart) -> Result<Attached, SdkError> {
         let call = Call::new(Method::POST, format!("{API}/exec/{}/start", escape(id)));
         self.upgrade(call.body("application/json", to_json(start)?)).await
     }
 
-    /// Starts a prepared process and leaves it alone.
+    /// Starts an exec instance in detached mode.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn start_exec_detached(&self, id: &str) -> Result<(), SdkError> {
         let start = ExecStart {
             detach: true,
@@ -46,28 +46,28 @@ impl EngineClient {
         check_status(&self.transport, &reply)
     }
 
-    /// What became of a process.
+    /// Returns an exec instance's state and exit code.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn inspect_exec(&self, id: &str) -> Result<ExecInspect, SdkError> {
         self.get(&format!("/exec/{}/json", escape(id)), &Query::new())
             .await
     }
 
-    /// Gives the terminal of a container another size.
+    /// Resizes a container's TTY.
     ///
     /// # Errors
-    /// As every request; 409 when it does not run or has none.
+    /// Connection or API errors; 409 if the container is not running or has no TTY.
     pub async fn resize(&self, container: &str, size: Size) -> Result<(), SdkError> {
         self.container_action(container, "/resize", &size_query(size))
             .await
     }
 
-    /// Gives the terminal of a further process another size.
+    /// Resizes an exec instance's TTY.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn resize_exec(&self, id: &str, size: Size) -> Result<(), SdkError> {
         let path = size_query(size).append_to(&format!("{API}/exec/{}/resize", escape(id)));
         let reply = self.transport.send(Call::new(Method::POST, path)).await?;

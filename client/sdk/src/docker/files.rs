@@ -1,4 +1,4 @@
-//! Files of containers: what is at a path, archives out of it and into it, changes, and images made of containers.
+//! Container filesystem endpoints: stat, archive download and upload, diff and commit.
 
 use berth_wire::docker::{FileChange, IdResponse, PathStat};
 use http::Method;
@@ -10,31 +10,31 @@ use crate::etcd::Query;
 use crate::streams::ArchiveStream;
 use crate::transport::Call;
 
-/// The header that tells what is at a path: a document in base64.
+/// Response header that holds a path's stat information as base64-encoded JSON.
 const PATH_STAT_HEADER: &str = "x-docker-container-path-stat";
 
-/// How a container becomes an image.
+/// Options for committing a container to an image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CommitOptions {
     /// The image's name without its tag.
     pub repository: Option<String>,
-    /// The tag; `latest` unless given.
+    /// The tag; defaults to `latest`.
     pub tag: Option<String>,
-    /// Who made it.
+    /// The image author.
     pub author: Option<String>,
-    /// A remark.
+    /// The commit message.
     pub comment: Option<String>,
-    /// Settings in the words of a Dockerfile.
+    /// Dockerfile instructions to apply to the image config.
     pub changes: Vec<String>,
-    /// Whether the container is paused meanwhile.
+    /// Whether to pause the container during the commit.
     pub pause: bool,
 }
 
 impl EngineClient {
-    /// What is at a path of a container; `None` when nothing is.
+    /// Stats a path in a container; `None` if it does not exist.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn stat(&self, container: &str, path: &str) -> Result<Option<PathStat>, SdkError> {
         let reply = self
             .transport
@@ -50,7 +50,8 @@ impl EngineClient {
                 let stat = serde_json::from_slice(&bytes);
                 stat.map(Some).map_err(|_| self.transport.unexpected(&reply))
             }
-            // An answer to HEAD has no words; that the container is there is for the caller to know.
+            // A HEAD response has no body to tell a missing path from a missing container, so the caller must
+            // check that the container exists.
             None if reply.status == http::StatusCode::NOT_FOUND => Ok(None),
             None => {
                 check_status(&self.transport, &reply)?;
@@ -59,20 +60,20 @@ impl EngineClient {
         }
     }
 
-    /// A tar archive of what is at a path of a container.
+    /// Downloads a path in a container as a tar archive.
     ///
     /// # Errors
-    /// As every request; 404 when nothing is there.
+    /// Connection or API errors; 404 if the path does not exist.
     pub async fn archive(&self, container: &str, path: &str) -> Result<ArchiveStream, SdkError> {
         let call = Call::new(Method::GET, archive_path(container, path, &[]));
         self.stream(call).await.map(ArchiveStream::new)
     }
 
-    /// Unpacks a tar archive into a directory of a container. A file takes no directory's place, nor the reverse. With
-    /// `own` everything belongs to the container's user.
+    /// Extracts a tar archive into a container directory. Never replaces a directory with a file or vice
+    /// versa. With `own`, the files are owned by the container's user.
     ///
     /// # Errors
-    /// As every request; [`SdkError::Input`] when the archive cannot be read.
+    /// Connection or API errors; [`SdkError::Input`] if the archive cannot be read.
     pub async fn put_archive<R>(
         &self,
         container: &str,
@@ -92,10 +93,10 @@ impl EngineClient {
         check_status(&self.transport, &reply)
     }
 
-    /// A tar archive of all files of a container.
+    /// Exports a container's filesystem as a tar archive.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn export(&self, container: &str) -> Result<ArchiveStream, SdkError> {
         let path = format!("{API}/containers/{}/export", escape(container));
         self.stream(Call::new(Method::GET, path))
@@ -103,20 +104,20 @@ impl EngineClient {
             .map(ArchiveStream::new)
     }
 
-    /// What a container changed of its image's files.
+    /// Lists a container's filesystem changes relative to its image.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn changes(&self, container: &str) -> Result<Vec<FileChange>, SdkError> {
         let path = format!("/containers/{}/changes", escape(container));
         let changes: Option<Vec<FileChange>> = self.get(&path, &Query::new()).await?;
         Ok(changes.unwrap_or_default())
     }
 
-    /// Makes an image of a container, and gives its id.
+    /// Creates an image from a container and returns its ID.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn commit(&self, container: &str, options: &CommitOptions) -> Result<String, SdkError> {
         let mut query = Query::new();
         query.pair("container", container);
@@ -147,7 +148,7 @@ fn archive_path(container: &str, path: &str, flags: &[&str]) -> String {
     query.append_to(&format!("{API}/containers/{}/archive", escape(container)))
 }
 
-/// The bytes of a text in base64 with padding (RFC 4648, section 4); `None` when it is none.
+/// Decodes padded base64 (RFC 4648, section 4); `None` if invalid.
 fn base64(text: &str) -> Option<Vec<u8>> {
     let digits = text.trim_end_matches('=');
     if !text.len().is_multiple_of(4) || text.len() - digits.len() > 2 {

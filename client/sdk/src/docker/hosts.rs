@@ -1,4 +1,4 @@
-//! Hosts that belong together, at the socket of one of them.
+//! Cluster management endpoints, available on any host's socket.
 
 use berth_wire::cluster::{HostRow, JoinRequest, Machine, MoveRow, PlacementRow, SettingsChange, Strategy};
 use http::Method;
@@ -11,10 +11,10 @@ use crate::etcd::Query;
 use crate::transport::Call;
 
 impl EngineClient {
-    /// Makes a cluster of which the host is the first; its id.
+    /// Creates a cluster with this host as its first host. Returns the ID from `/swarm/init`.
     ///
     /// # Errors
-    /// As every request; 503 when it belongs to one already.
+    /// Connection or API errors; 503 if the host is already in a cluster.
     pub async fn up(&self, listen: &str, advertise: &str) -> Result<String, SdkError> {
         let body = json!({ "ListenAddr": listen, "AdvertiseAddr": advertise });
         let call = Call::new(Method::POST, format!("{API}/swarm/init"));
@@ -22,10 +22,10 @@ impl EngineClient {
             .await
     }
 
-    /// What lets other hosts join.
+    /// The token that other hosts use to join.
     ///
     /// # Errors
-    /// As every request; 503 without a cluster.
+    /// Connection or API errors; 503 if the host is not in a cluster.
     pub async fn join_token(&self) -> Result<String, SdkError> {
         let swarm: Value = self.get("/swarm", &Query::new()).await?;
         Ok(swarm["JoinTokens"]["Worker"]
@@ -34,10 +34,10 @@ impl EngineClient {
             .to_owned())
     }
 
-    /// Has the present token let nobody in any more.
+    /// Revokes the current join token.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn withdraw_join_token(&self) -> Result<(), SdkError> {
         let path = format!("{API}/swarm/update?version=1&rotateWorkerToken=true");
         let call = Call::new(Method::POST, path).body("application/json", "{}");
@@ -45,27 +45,27 @@ impl EngineClient {
         check_status(&self.transport, &reply)
     }
 
-    /// Replaces the cluster's authority and its token. Returns the names of the hosts that were off, and have to join again.
+    /// Rotates the cluster's CA and join token. Returns the names of the hosts that were offline and must rejoin.
     ///
     /// # Errors
-    /// As every request. The cluster works on after one, and the request can be repeated.
+    /// Connection or API errors. The cluster keeps working after a failure, and the request can be retried.
     pub async fn replace_authority(&self) -> Result<Vec<String>, SdkError> {
         self.request_json(Call::new(Method::POST, format!("{API}/berth/authority")))
             .await
     }
 
-    /// What to do, if the other hosts have an authority that this one does not know.
+    /// Returns recovery advice if the other hosts use a CA that this host does not trust.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn authority_problem(&self) -> Result<Option<String>, SdkError> {
         self.get("/berth/authority", &Query::new()).await
     }
 
-    /// Has the host join a cluster.
+    /// Joins the host to a cluster.
     ///
     /// # Errors
-    /// As every request; the text says what speaks against it.
+    /// Connection or API errors; the message explains why the host cannot join.
     pub async fn join(&self, request: &JoinRequest) -> Result<(), SdkError> {
         self.post_json("/swarm/join", request).await
     }
@@ -77,18 +77,18 @@ impl EngineClient {
         check_status(&self.transport, &reply)
     }
 
-    /// The hosts that `berth machine` has set up, by their names.
+    /// The hosts provisioned by `berth machine`, sorted by name.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn machines(&self) -> Result<Vec<Machine>, SdkError> {
         self.get("/berth/machines", &Query::new()).await
     }
 
-    /// Keeps the record of a machine in the cluster.
+    /// Stores a machine record in the cluster.
     ///
     /// # Errors
-    /// As every request; 409 when another one has its name.
+    /// Connection or API errors; 409 if the name is in use.
     pub async fn add_machine(&self, machine: &Machine) -> Result<(), SdkError> {
         self.post_json("/berth/machines", machine).await
     }
@@ -96,7 +96,7 @@ impl EngineClient {
     /// Removes the record of a machine.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn remove_machine(&self, name: &str) -> Result<(), SdkError> {
         let path = format!("{API}/berth/machines/{}", escape(name));
         let reply = self.transport.send(Call::new(Method::DELETE, path)).await?;
@@ -106,57 +106,58 @@ impl EngineClient {
     /// Changes the labels or the availability of a host.
     ///
     /// # Errors
-    /// As every request; 404 for an unknown host.
+    /// Connection or API errors; 404 if the host is unknown.
     pub async fn change_host(&self, host: &str, change: &SettingsChange) -> Result<(), SdkError> {
         self.post_json(&format!("/berth/hosts/{}", escape(host)), change)
             .await
     }
 
-    /// Says which of several hosts that fit gets a container from now on.
+    /// Sets the scheduling strategy that chooses among eligible hosts.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn set_strategy(&self, strategy: Strategy) -> Result<(), SdkError> {
         self.post_json("/berth/strategy", &strategy).await
     }
 
-    /// Where the cluster has put its containers, and why; with a name or an id that one only, or the last refusal of that name.
+    /// Lists container placements with the scheduler's reasons. Given a name or ID, returns only that
+    /// container's, or the last scheduling failure for that name.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn placements(&self, name: Option<&str>) -> Result<Vec<PlacementRow>, SdkError> {
         let name = name.map(|name| format!("/{}", escape(name))).unwrap_or_default();
         self.get(&format!("/berth/placements{name}"), &Query::new()).await
     }
 
-    /// The moves that would make the hosts more even.
+    /// The container moves that would rebalance the hosts.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn moves(&self) -> Result<Vec<MoveRow>, SdkError> {
         self.get("/berth/moves", &Query::new()).await
     }
 
-    /// Asks for a move; [`Self::placements`] tells when it is done.
+    /// Requests a container move. Poll [`Self::placements`] to see when it is done.
     ///
     /// # Errors
-    /// As every request; 404 for an unknown container or host.
+    /// Connection or API errors; 404 if the container or host is unknown.
     pub async fn order_move(&self, wanted: &MoveRow) -> Result<(), SdkError> {
         self.post_json("/berth/moves", wanted).await
     }
 
-    /// Has the host leave its cluster; with `force` also when the others cannot be told.
+    /// Leaves the cluster. With `force`, does so even if the other hosts are unreachable.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn leave(&self, force: bool) -> Result<(), SdkError> {
         self.leave_with_notes(force).await.map(drop)
     }
 
-    /// The same; returns sentences about what has become of the host's containers and data. An older engine has none.
+    /// Like `leave`, but returns notes on what happened to the host's containers and data. Older engines return none.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn leave_with_notes(&self, force: bool) -> Result<Vec<String>, SdkError> {
         let call = Call::new(Method::POST, format!("{API}/swarm/leave?force={force}"));
         let response = self.transport.send(call).await?;
@@ -166,18 +167,18 @@ impl EngineClient {
         Ok(serde_json::from_value(notes).unwrap_or_default())
     }
 
-    /// All hosts of the cluster; none without one.
+    /// Lists the cluster's hosts; empty if this host is not in a cluster.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn hosts(&self) -> Result<Vec<HostRow>, SdkError> {
         self.get("/berth/hosts", &Query::new()).await
     }
 
-    /// Removes a host that does not come back.
+    /// Removes a permanently lost host. With `force`, also removes a host that is online.
     ///
     /// # Errors
-    /// As every request; with `force` also one that is there.
+    /// If the connection fails or the engine returns an error.
     pub async fn remove_host(&self, host: &str, force: bool) -> Result<(), SdkError> {
         let mut query = Query::new();
         query.flag("force", force);

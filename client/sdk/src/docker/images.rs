@@ -1,4 +1,4 @@
-//! Images.
+//! Image endpoints.
 
 use berth_wire::docker::{
     ImageDeleteItem, ImageHistoryItem, ImageInspect, ImageSummary, LoginResponse, ProgressMessage,
@@ -13,27 +13,27 @@ use crate::etcd::Query;
 use crate::streams::{ArchiveStream, LineStream};
 use crate::transport::{Answer, Call, Transport};
 
-/// What to pull.
+/// Options for pulling an image.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PullOptions {
-    /// The name, with a tag, a digest or neither.
+    /// The image name, optionally with a tag or digest.
     pub reference: String,
-    /// All tags of the repository.
+    /// Pull all tags of the repository.
     pub all_tags: bool,
-    /// For which platform, such as `linux/amd64`; this machine's unless said.
+    /// The platform, such as `linux/amd64`; defaults to the host's.
     pub platform: Option<String>,
-    /// The header `X-Registry-Auth`: who asks.
+    /// The `X-Registry-Auth` header: registry credentials.
     pub credentials: Option<String>,
 }
 
-/// How to import a root file system.
+/// Options for importing a root filesystem.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ImportOptions {
     /// The name of the image, with or without a tag.
     pub reference: Option<String>,
-    /// Settings in the words of a Dockerfile.
+    /// Dockerfile instructions to apply to the image config.
     pub changes: Vec<String>,
-    /// A remark.
+    /// The commit message.
     pub message: Option<String>,
 }
 
@@ -41,26 +41,26 @@ impl EngineClient {
     /// Lists images.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn images(&self, wanted: &[(String, String)]) -> Result<Vec<ImageSummary>, SdkError> {
         let mut query = Query::new();
         query.optional("filters", filters(wanted)?);
         self.get("/images/json", &query).await
     }
 
-    /// Everything about an image.
+    /// Inspects an image.
     ///
     /// # Errors
-    /// As every request; 404 when there is none.
+    /// Connection or API errors; 404 if the image does not exist.
     pub async fn inspect_image(&self, image: &str) -> Result<ImageInspect, SdkError> {
         self.get(&format!("/images/{}/json", escape(image)), &Query::new())
             .await
     }
 
-    /// Gives an image one more name.
+    /// Adds a tag to an image.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn tag(&self, image: &str, repository: &str, tag: &str) -> Result<(), SdkError> {
         let mut query = Query::new();
         query.pair("repo", repository);
@@ -70,10 +70,10 @@ impl EngineClient {
         check_status(&self.transport, &reply)
     }
 
-    /// Takes a name from an image, and removes the image with its last name.
+    /// Untags an image, and deletes it if that was its last tag.
     ///
     /// # Errors
-    /// As every request; 409 when a container uses it.
+    /// Connection or API errors; 409 if a container uses the image.
     pub async fn remove_image(&self, image: &str, force: bool) -> Result<Vec<ImageDeleteItem>, SdkError> {
         let mut query = Query::new();
         query.flag("force", force);
@@ -81,10 +81,10 @@ impl EngineClient {
         self.request_json(Call::new(Method::DELETE, path)).await
     }
 
-    /// Gets an image from its registry; the lines say how far it is, and the last one may be a failure.
+    /// Pulls an image. Returns progress lines, the last of which may be an error.
     ///
     /// # Errors
-    /// As every request; 404 when the registry has it not, or not for this user.
+    /// Connection or API errors; 404 if the image is not in the registry or access is denied.
     pub async fn pull(&self, options: &PullOptions) -> Result<LineStream, SdkError> {
         let (name, version) = split(&options.reference);
         let mut query = Query::new();
@@ -99,10 +99,10 @@ impl EngineClient {
             .map(LineStream::new)
     }
 
-    /// Sends an image to its registry, or with `all_tags` all of a repository; the lines are as those of [`Self::pull`].
+    /// Pushes an image, or all tags of a repository with `all_tags`. Returns progress lines like [`Self::pull`].
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn push(
         &self,
         reference: &str,
@@ -121,22 +121,21 @@ impl EngineClient {
             .map(LineStream::new)
     }
 
-    /// Asks a registry whether it knows a user. The document is that of docker, with `username`, `password` and
-    /// `serveraddress`.
+    /// Verifies registry credentials, given as Docker's JSON with `username`, `password` and `serveraddress`.
     ///
     /// # Errors
-    /// As every request; 401 when it does not.
+    /// Connection or API errors; 401 if the credentials are invalid.
     pub async fn login(&self, credentials: &serde_json::Value) -> Result<LoginResponse, SdkError> {
         let call = Call::new(Method::POST, format!("{API}/auth"));
         self.request_json(call.body("application/json", to_json(credentials)?))
             .await
     }
 
-    /// Repositories that a registry finds for a term, which begins with the registry unless it is Docker Hub. Filters are
-    /// docker's: `stars`, `is-official`.
+    /// Searches a registry for repositories. Prefix the term with the registry unless it is Docker Hub.
+    /// Supports Docker's `stars` and `is-official` filters.
     ///
     /// # Errors
-    /// As every request; 500 when the registry has no search.
+    /// Connection or API errors; 500 if the registry does not support search.
     pub async fn search(
         &self,
         term: &str,
@@ -152,19 +151,19 @@ impl EngineClient {
         self.request_json(with_credentials(call, credentials)).await
     }
 
-    /// How an image came about, the newest step first.
+    /// An image's build history, newest first.
     ///
     /// # Errors
-    /// As every request; 404 when there is none.
+    /// Connection or API errors; 404 if the image does not exist.
     pub async fn history(&self, image: &str) -> Result<Vec<ImageHistoryItem>, SdkError> {
         self.get(&format!("/images/{}/history", escape(image)), &Query::new())
             .await
     }
 
-    /// Images as one archive.
+    /// Saves images to a single tar archive.
     ///
     /// # Errors
-    /// As every request; 404 when one of them is not there.
+    /// Connection or API errors; 404 if any image does not exist.
     pub async fn save(&self, images: &[String]) -> Result<ArchiveStream, SdkError> {
         let mut query = Query::new();
         for image in images {
@@ -178,10 +177,10 @@ impl EngineClient {
         .map(ArchiveStream::new)
     }
 
-    /// Makes images of an archive of images; the lines name them.
+    /// Loads images from an archive. The returned lines name the loaded images.
     ///
     /// # Errors
-    /// As every request; [`SdkError::Input`] when the archive cannot be read.
+    /// Connection or API errors; [`SdkError::Input`] if the archive cannot be read.
     pub async fn load<R>(&self, archive: R, quiet: bool) -> Result<LineStream, SdkError>
     where
         R: AsyncRead + Send + Unpin + 'static,
@@ -192,10 +191,10 @@ impl EngineClient {
         self.stream_archive(call, archive).await.map(LineStream::new)
     }
 
-    /// Makes an image of a root file system in a tar archive, and gives its id.
+    /// Creates an image from a root filesystem tarball and returns its ID.
     ///
     /// # Errors
-    /// As every request; [`SdkError::Input`] when the archive cannot be read.
+    /// Connection or API errors; [`SdkError::Input`] if the archive cannot be read.
     pub async fn import<R>(&self, archive: R, options: &ImportOptions) -> Result<String, SdkError>
     where
         R: AsyncRead + Send + Unpin + 'static,
@@ -205,10 +204,10 @@ impl EngineClient {
         parse_import_result(&self.transport, &reply)
     }
 
-    /// The same of an archive on a web server, which the engine fetches itself.
+    /// Like `import`, but the engine downloads the archive from a URL.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn import_url(&self, url: &str, options: &ImportOptions) -> Result<String, SdkError> {
         let response = self.stream(import_from(url, options)).await?;
         let reply = self.transport.collect(response).await?;
@@ -227,7 +226,7 @@ fn import_from(source: &str, options: &ImportOptions) -> Call {
     Call::new(Method::POST, query.append_to(&format!("{API}/images/create")))
 }
 
-/// The name of a repository, and the tag or digest behind it.
+/// Splits an image reference into repository and tag or digest.
 fn split(reference: &str) -> (&str, Option<&str>) {
     if let Some((name, digest)) = reference.split_once('@') {
         let (name, _) = split(name);
@@ -246,7 +245,7 @@ fn with_credentials(call: Call, credentials: Option<&str>) -> Call {
     }
 }
 
-/// The id in the lines of an import, or its failure: those come with status 200.
+/// Extracts the image ID or the error from an import's progress lines. Errors also arrive with status 200.
 fn parse_import_result(transport: &Transport, reply: &Answer) -> Result<String, SdkError> {
     let text = reply.text();
     let mut id = None;

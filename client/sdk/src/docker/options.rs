@@ -1,34 +1,34 @@
-//! What a request about containers asks for.
+//! Options for container requests.
 
 /// Which containers to list.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ListOptions {
-    /// Also those that do not run.
+    /// Include stopped containers.
     pub all: bool,
-    /// Only the last so many, running or not.
+    /// Return only this many of the newest containers, including stopped ones.
     pub limit: Option<u32>,
     /// Filters as `(key, value)`.
     pub filters: Vec<(String, String)>,
 }
 
-/// What to read of a container's log.
+/// Options for reading a container's log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogsOptions {
     /// Standard output.
     pub stdout: bool,
     /// Standard error.
     pub stderr: bool,
-    /// Go on until the container ends.
+    /// Keep streaming until the container exits.
     pub follow: bool,
-    /// A time before each line.
+    /// Prefix each line with a timestamp.
     pub timestamps: bool,
-    /// Only the last so many lines.
+    /// Return only this many lines from the end.
     pub tail: Option<u64>,
-    /// From this time on, `seconds[.nanoseconds]`.
+    /// Start time, as `seconds[.nanoseconds]`.
     pub since: Option<String>,
-    /// Up to this time.
+    /// End time.
     pub until: Option<String>,
-    /// What was added to each line where it was logged.
+    /// Include the extra attributes recorded with each line.
     pub details: bool,
 }
 
@@ -37,9 +37,9 @@ pub struct LogsOptions {
 pub struct EventsOptions {
     /// Filters as `(key, value)`.
     pub filters: Vec<(String, String)>,
-    /// Also those that were since this time, `seconds[.nanoseconds]`.
+    /// Include past events since this time, as `seconds[.nanoseconds]`.
     pub since: Option<String>,
-    /// Only until this time; without it there is no end.
+    /// Stop at this time; if unset, stream indefinitely.
     pub until: Option<String>,
 }
 
@@ -58,7 +58,7 @@ impl Default for LogsOptions {
     }
 }
 
-/// What to attach to.
+/// The container streams to attach to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AttachStreams {
     /// Standard input.
@@ -69,13 +69,13 @@ pub struct AttachStreams {
     pub stderr: bool,
 }
 
-/// What to wait for.
+/// The container state to wait for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WaitCondition {
-    /// That it does not run; at once when it never did.
+    /// The container is not running. Returns immediately if it was never started.
     NotRunning,
-    /// The next end of its process.
+    /// The container's next exit.
     NextExit,
-    /// That it is gone.
+    /// The container has been removed.
     Removed,
 }

@@ -1,4 +1,4 @@
-//! Volumes and networks, what is on the disk, and removing what nobody uses.
+//! Volume, network, disk usage and prune endpoints.
 
 use std::collections::BTreeMap;
 
@@ -15,35 +15,35 @@ use crate::error::SdkError;
 use crate::etcd::Query;
 use crate::transport::Call;
 
-/// A network that is to be made.
+/// Options for creating a network.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NetworkOptions {
-    /// Its name.
+    /// The network name.
     pub name: String,
-    /// Its driver; bridge unless given.
+    /// The network driver; defaults to `bridge`.
     pub driver: Option<String>,
-    /// No way out of the host.
+    /// Block external connectivity.
     pub internal: bool,
-    /// Containers may be attached by hand.
+    /// Allow containers to be attached manually.
     pub attachable: bool,
-    /// Addresses of IPv6 too.
+    /// Enable IPv6.
     pub ipv6: bool,
-    /// Subnets, and for each the gateway and the range that addresses are taken from, where given.
+    /// Subnets, each with an optional gateway and IP range.
     pub subnets: Vec<(String, Option<String>, Option<String>)>,
-    /// Options of the driver.
+    /// Driver options.
     pub options: BTreeMap<String, String>,
     /// Labels.
     pub labels: BTreeMap<String, String>,
 }
 
-/// How a container takes part in a network.
+/// Options for connecting a container to a network.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ConnectOptions {
-    /// Further names of the container there.
+    /// The container's DNS aliases in this network.
     pub aliases: Vec<String>,
-    /// The address it gets.
+    /// A static IPv4 address.
     pub ip: Option<String>,
-    /// The IPv6 address it gets.
+    /// A static IPv6 address.
     pub ip6: Option<String>,
 }
 
@@ -57,17 +57,17 @@ impl EngineClient {
     /// Renames a container.
     ///
     /// # Errors
-    /// As every request; 409 when the name is taken.
+    /// Connection or API errors; 409 if the name is in use.
     pub async fn rename(&self, container: &str, name: &str) -> Result<(), SdkError> {
         let mut query = Query::new();
         query.pair("name", name);
         self.container_action(container, "/rename", &query).await
     }
 
-    /// Changes limits and the restart policy of a container; what is 0 or empty stays as it is.
+    /// Updates a container's resource limits and restart policy. Zero or empty fields are left unchanged.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn update(&self, container: &str, changes: &HostConfig) -> Result<UpdateResponse, SdkError> {
         let path = format!("{API}/containers/{}/update", escape(container));
         let call = Call::new(Method::POST, path);
@@ -78,7 +78,7 @@ impl EngineClient {
     /// Lists volumes.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn volumes(&self, wanted: &[(String, String)]) -> Result<Vec<VolumeResource>, SdkError> {
         let mut query = Query::new();
         query.optional("filters", filters(wanted)?);
@@ -86,19 +86,19 @@ impl EngineClient {
         Ok(list.volumes)
     }
 
-    /// Everything about a volume.
+    /// Inspects a volume.
     ///
     /// # Errors
-    /// As every request; 404 when there is none.
+    /// Connection or API errors; 404 if the volume does not exist.
     pub async fn inspect_volume(&self, name: &str) -> Result<VolumeResource, SdkError> {
         self.get(&format!("/volumes/{}", escape(name)), &Query::new())
             .await
     }
 
-    /// Makes a volume; one of that name that is there already is as good.
+    /// Creates a volume, or returns the existing one with that name.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn create_volume(&self, request: &VolumeCreate) -> Result<VolumeResource, SdkError> {
         let call = Call::new(Method::POST, format!("{API}/volumes/create"));
         self.request_json(call.body("application/json", to_json(request)?))
@@ -108,7 +108,7 @@ impl EngineClient {
     /// Removes a volume.
     ///
     /// # Errors
-    /// As every request; 409 when a container has it.
+    /// Connection or API errors; 409 if a container uses the volume.
     pub async fn remove_volume(&self, name: &str, force: bool) -> Result<(), SdkError> {
         let mut query = Query::new();
         query.flag("force", force);
@@ -119,26 +119,26 @@ impl EngineClient {
     /// Lists networks.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn networks(&self, wanted: &[(String, String)]) -> Result<Vec<NetworkResource>, SdkError> {
         let mut query = Query::new();
         query.optional("filters", filters(wanted)?);
         self.get("/networks", &query).await
     }
 
-    /// Everything about a network, as the engine writes it.
+    /// Inspects a network, returning the engine's raw JSON.
     ///
     /// # Errors
-    /// As every request; 404 when there is none.
+    /// Connection or API errors; 404 if the network does not exist.
     pub async fn inspect_network(&self, name: &str) -> Result<Value, SdkError> {
         self.get(&format!("/networks/{}", escape(name)), &Query::new())
             .await
     }
 
-    /// Makes a network, and gives its id.
+    /// Creates a network and returns its ID.
     ///
     /// # Errors
-    /// As every request; 409 when there is one of that name.
+    /// Connection or API errors; 409 if the name is in use.
     pub async fn create_network(&self, options: &NetworkOptions) -> Result<String, SdkError> {
         let config: Vec<Value> = options.subnets.iter().map(subnet).collect();
         let request = json!({
@@ -159,10 +159,10 @@ impl EngineClient {
         Ok(created.id)
     }
 
-    /// Makes a network of whatever the API has for one, and gives its id.
+    /// Creates a network from a full API request and returns its ID.
     ///
     /// # Errors
-    /// As [`Self::create_network`].
+    /// Same errors as [`Self::create_network`].
     pub async fn create_network_of(&self, request: &NetworkCreate) -> Result<String, SdkError> {
         let call = Call::new(Method::POST, format!("{API}/networks/create"));
         let created: berth_wire::docker::IdResponse = self
@@ -174,15 +174,15 @@ impl EngineClient {
     /// Removes a network.
     ///
     /// # Errors
-    /// As every request; 403 when containers are in it.
+    /// Connection or API errors; 403 if containers are still connected.
     pub async fn remove_network(&self, name: &str) -> Result<(), SdkError> {
         self.delete(format!("{API}/networks/{}", escape(name))).await
     }
 
-    /// Brings a container into a network.
+    /// Connects a container to a network.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn connect(
         &self,
         network: &str,
@@ -207,28 +207,28 @@ impl EngineClient {
             .await
     }
 
-    /// Takes a container out of a network.
+    /// Disconnects a container from a network.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn disconnect(&self, network: &str, container: &str, force: bool) -> Result<(), SdkError> {
         let request = json!({ "Container": container, "Force": force });
         self.post(format!("{API}/networks/{}/disconnect", escape(network)), &request)
             .await
     }
 
-    /// What takes how much of the disk.
+    /// Disk usage, as in `docker system df`.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn disk_usage(&self) -> Result<DiskUsage, SdkError> {
         self.get("/system/df", &Query::new()).await
     }
 
-    /// Removes containers that do not run.
+    /// Removes stopped containers.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn prune_containers(
         &self,
         wanted: &[(String, String)],
@@ -236,26 +236,26 @@ impl EngineClient {
         self.prune("containers", wanted).await
     }
 
-    /// Removes images that have no name, or with the filter `dangling=false` all that no container uses.
+    /// Removes dangling images, or all unused images with the filter `dangling=false`.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn prune_images(&self, wanted: &[(String, String)]) -> Result<PruneImagesResponse, SdkError> {
         self.prune("images", wanted).await
     }
 
-    /// Removes volumes that no container has: those without a name, or with the filter `all=true` all.
+    /// Removes unused anonymous volumes, or all unused volumes with the filter `all=true`.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn prune_volumes(&self, wanted: &[(String, String)]) -> Result<PruneVolumesResponse, SdkError> {
         self.prune("volumes", wanted).await
     }
 
-    /// Removes networks without containers, and gives their names.
+    /// Removes unused networks and returns their names.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn prune_networks(&self, wanted: &[(String, String)]) -> Result<Vec<String>, SdkError> {
         let pruned: PruneNetworksBody = self.prune("networks", wanted).await?;
         Ok(pruned.networks_deleted.unwrap_or_default())

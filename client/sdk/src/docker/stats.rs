@@ -1,4 +1,4 @@
-//! Pausing containers, and looking at what they run and use.
+//! Pause, unpause, top and stats endpoints.
 
 use berth_wire::docker::{ContainerStats, TopResponse};
 
@@ -7,26 +7,26 @@ use crate::error::SdkError;
 use crate::etcd::Query;
 
 impl EngineClient {
-    /// Stops all processes of a container where they are.
+    /// Freezes all processes in a container.
     ///
     /// # Errors
-    /// As every request; 409 when it is paused already or does not run.
+    /// Connection or API errors; 409 if the container is already paused or not running.
     pub async fn pause(&self, container: &str) -> Result<(), SdkError> {
         self.container_action(container, "/pause", &Query::new()).await
     }
 
-    /// Lets the processes of a paused container go on.
+    /// Resumes a paused container.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn unpause(&self, container: &str) -> Result<(), SdkError> {
         self.container_action(container, "/unpause", &Query::new()).await
     }
 
-    /// The processes of a container in the columns that these arguments of `ps` ask for; `-ef` unless given.
+    /// Lists a container's processes using these `ps` arguments; defaults to `-ef`.
     ///
     /// # Errors
-    /// As every request; 409 when it does not run.
+    /// Connection or API errors; 409 if the container is not running.
     pub async fn top(&self, container: &str, arguments: &str) -> Result<TopResponse, SdkError> {
         let mut query = Query::new();
         query.optional("ps_args", Some(arguments).filter(|text| !text.is_empty()));
@@ -34,10 +34,10 @@ impl EngineClient {
             .await
     }
 
-    /// One look at what a container uses, without one before it.
+    /// A one-shot resource usage sample, without a previous sample for comparison.
     ///
     /// # Errors
-    /// As every request.
+    /// If the connection fails or the engine returns an error.
     pub async fn stats(&self, container: &str) -> Result<ContainerStats, SdkError> {
         let mut query = Query::new();
         query.optional("stream", Some("0"));

@@ -1,4 +1,4 @@
-//! Users, roles and the switch that makes them count.
+//! The v2 auth API: users, roles, and enabling authentication.
 
 use berth_wire::etcd::{Permissions, Role, RoleChange, User, UserChange};
 use http::Method;
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{EtcdClient, FORM_ENCODE_SET, Failures, JSON_TYPE, MembersError, OutgoingRequest};
 use crate::transport::Answer;
 
-/// A user with its roles in full, as the store shows it.
+/// A user with full role objects, as the store returns it.
 #[derive(Debug, Deserialize)]
 struct FullUser {
     user: String,
@@ -41,17 +41,18 @@ struct AuthEnabledBody {
     enabled: bool,
 }
 
-/// The body of a refusal.
+/// The body of an error response.
 #[derive(Debug, Deserialize)]
 struct AuthErrorBody {
     message: String,
 }
 
 impl EtcdClient {
-    /// Lets credentials count, or not any more.
+    /// Enables or disables authentication.
     ///
     /// # Errors
-    /// What the store refuses, or no member that answers. A request that was not refused may have been carried out.
+    /// If the store rejects the request or no member responds. Unless it was rejected, the request may have
+    /// been applied.
     pub async fn set_auth(&self, enabled: bool) -> Result<(), MembersError> {
         let method = if enabled { Method::PUT } else { Method::DELETE };
         self.auth_request(&method, "/v2/auth/enable", None)
@@ -59,29 +60,29 @@ impl EtcdClient {
             .map(drop)
     }
 
-    /// Whether credentials count.
+    /// Whether authentication is enabled.
     ///
     /// # Errors
-    /// As [`EtcdClient::set_auth`].
+    /// Same errors as [`EtcdClient::set_auth`].
     pub async fn auth_enabled(&self) -> Result<bool, MembersError> {
         let reply = self.auth_request(&Method::GET, "/v2/auth/enable", None).await?;
         Ok(self.decode::<AuthEnabledBody>(&reply)?.enabled)
     }
 
-    /// All users, by name.
+    /// Lists all users, sorted by name.
     ///
     /// # Errors
-    /// As [`EtcdClient::set_auth`].
+    /// Same errors as [`EtcdClient::set_auth`].
     pub async fn users(&self) -> Result<Vec<User>, MembersError> {
         let reply = self.auth_request(&Method::GET, "/v2/auth/users", None).await?;
         let body: UsersBody = self.decode(&reply)?;
         Ok(body.users.into_iter().flatten().map(User::from).collect())
     }
 
-    /// A user.
+    /// Gets a user.
     ///
     /// # Errors
-    /// As [`EtcdClient::set_auth`]; a user with a role that is not there is refused.
+    /// Same errors as [`EtcdClient::set_auth`]; also fails if one of the user's roles does not exist.
     pub async fn user(&self, name: &str) -> Result<User, MembersError> {
         let reply = self
             .auth_request(&Method::GET, &path("users", name), None)
@@ -89,10 +90,10 @@ impl EtcdClient {
         self.decode::<FullUser>(&reply).map(User::from)
     }
 
-    /// Makes a user, or changes one.
+    /// Creates or updates a user.
     ///
     /// # Errors
-    /// As [`EtcdClient::set_auth`].
+    /// Same errors as [`EtcdClient::set_auth`].
     pub async fn put_user(&self, change: &UserChange) -> Result<(), MembersError> {
         let path = path("users", &change.user);
         self.auth_request(&Method::PUT, &path, to_json(change))
@@ -103,27 +104,27 @@ impl EtcdClient {
     /// Removes a user.
     ///
     /// # Errors
-    /// As [`EtcdClient::set_auth`].
+    /// Same errors as [`EtcdClient::set_auth`].
     pub async fn remove_user(&self, name: &str) -> Result<(), MembersError> {
         self.auth_request(&Method::DELETE, &path("users", name), None)
             .await
             .map(drop)
     }
 
-    /// All roles, by name.
+    /// Lists all roles, sorted by name.
     ///
     /// # Errors
-    /// As [`EtcdClient::set_auth`].
+    /// Same errors as [`EtcdClient::set_auth`].
     pub async fn roles(&self) -> Result<Vec<Role>, MembersError> {
         let reply = self.auth_request(&Method::GET, "/v2/auth/roles", None).await?;
         let body: RolesBody = self.decode(&reply)?;
         Ok(body.roles.unwrap_or_default())
     }
 
-    /// A role.
+    /// Gets a role.
     ///
     /// # Errors
-    /// As [`EtcdClient::set_auth`].
+    /// Same errors as [`EtcdClient::set_auth`].
     pub async fn role(&self, name: &str) -> Result<Role, MembersError> {
         let reply = self
             .auth_request(&Method::GET, &path("roles", name), None)
@@ -131,10 +132,10 @@ impl EtcdClient {
         self.decode(&reply)
     }
 
-    /// Makes a role.
+    /// Creates a role.
     ///
     /// # Errors
-    /// As [`EtcdClient::set_auth`].
+    /// Same errors as [`EtcdClient::set_auth`].
     pub async fn add_role(&self, name: &str, permissions: Permissions) -> Result<(), MembersError> {
         let role = Role {
             role: name.to_owned(),
@@ -145,10 +146,10 @@ impl EtcdClient {
             .map(drop)
     }
 
-    /// Changes what a role permits; gives the role as it is then.
+    /// Changes a role's permissions and returns the updated role.
     ///
     /// # Errors
-    /// As [`EtcdClient::set_auth`].
+    /// Same errors as [`EtcdClient::set_auth`].
     pub async fn change_role(&self, change: &RoleChange) -> Result<Role, MembersError> {
         let path = path("roles", &change.role);
         let reply = self.auth_request(&Method::PUT, &path, to_json(change)).await?;
@@ -158,7 +159,7 @@ impl EtcdClient {
     /// Removes a role.
     ///
     /// # Errors
-    /// As [`EtcdClient::set_auth`].
+    /// Same errors as [`EtcdClient::set_auth`].
     pub async fn remove_role(&self, name: &str) -> Result<(), MembersError> {
         self.auth_request(&Method::DELETE, &path("roles", name), None)
             .await
@@ -202,13 +203,13 @@ impl EtcdClient {
     }
 }
 
-/// Names from a person may hold anything.
+/// Percent-encodes the name, which is arbitrary user input.
 fn path(kind: &str, name: &str) -> String {
     let name: String = percent_encoding::utf8_percent_encode(name, FORM_ENCODE_SET).collect();
     format!("/v2/auth/{kind}/{name}")
 }
 
-/// Texts and lists of texts always can be written.
+/// Serializes to JSON, which cannot fail for strings and lists of strings.
 fn to_json(value: &impl Serialize) -> Option<String> {
     serde_json::to_string(value).ok()
 }

@@ -1,4 +1,4 @@
-//! Taking a backup of a live member of berth's store.
+//! Takes a backup from a running Berth store member.
 
 use std::io;
 use std::time::Duration;
@@ -12,14 +12,14 @@ use tokio::time::timeout;
 use super::{EtcdClient, OutgoingRequest};
 use crate::error::SdkError;
 
-/// Longest wait for the next piece of a backup: the member makes them as fast as they are read.
+/// Timeout for the next backup chunk. The member produces chunks as fast as they are read.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A backup that is coming in.
+/// A backup being downloaded.
 #[derive(Debug)]
 pub struct BackupStream {
     body: Incoming,
-    /// The member it comes from.
+    /// The member that serves the backup.
     pub from: String,
 }
 
@@ -27,14 +27,14 @@ impl BackupStream {
     /// The next bytes; `None` at the end.
     ///
     /// # Errors
-    /// A broken connection, or nothing for a minute.
+    /// If the connection breaks or no data arrives for a minute.
     pub async fn next(&mut self) -> io::Result<Option<Bytes>> {
         loop {
             let frame = timeout(CHUNK_TIMEOUT, self.body.frame()).await;
             match frame.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))? {
                 None => return Ok(None),
                 Some(Err(error)) => return Err(io::Error::other(error)),
-                // Trailers carry nothing here.
+                // Ignore trailers.
                 Some(Ok(frame)) => {
                     if let Ok(data) = frame.into_data() {
                         return Ok(Some(data));
@@ -46,11 +46,11 @@ impl BackupStream {
 }
 
 impl EtcdClient {
-    /// Begins a backup of the first member that gives one. It holds every write that was answered before; with `stale` no
-    /// quorum is needed, and it may lack the last of them.
+    /// Starts a backup from the first member that can serve one. It contains all previously acknowledged
+    /// writes; with `stale`, no quorum is needed but recent writes may be missing.
     ///
     /// # Errors
-    /// What each member said, when none gives one.
+    /// If no member can serve a backup; includes each member's error.
     pub async fn backup(&self, stale: bool) -> Result<BackupStream, SdkError> {
         let path = if stale {
             "/berth/backup?stale=true"

@@ -1,4 +1,4 @@
-//! A request to the keys API in parts, in the form in which etcd's own client sends it.
+//! Builds v2 keys API requests, encoded the same way as etcd's Go client.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -10,7 +10,7 @@ use super::{EtcdClient, FORM_ENCODE_SET, FORM_TYPE, KeyAnswer, OutgoingRequest, 
 use crate::error::SdkError;
 use crate::transport::Answer;
 
-/// What etcd's client leaves as it is in a path.
+/// Characters that etcd's Go client percent-encodes in a path.
 const GO_PATH_ENCODE_SET: &AsciiSet = &PATH_ENCODE_SET
     .remove(b'$')
     .remove(b'&')
@@ -21,7 +21,7 @@ const GO_PATH_ENCODE_SET: &AsciiSet = &PATH_ENCODE_SET
     .remove(b'=')
     .remove(b'@');
 
-/// Why no member did what a request asked for: one error for each member that was tried.
+/// The errors of a failed request, one per member tried.
 #[derive(Debug, Default)]
 pub struct Failures {
     errors: Vec<SdkError>,
@@ -33,31 +33,31 @@ impl Failures {
         self.errors.push(error);
     }
 
-    /// The last error ended the round: it is final, or what it left behind is unknown.
+    /// Marks that failover stopped at the last error, because it is permanent or its outcome is unknown.
     pub(super) fn stopped(mut self) -> Self {
         self.stopped = true;
         self
     }
 
-    /// The errors in the order of the tries.
+    /// The errors, in the order the members were tried.
     #[must_use]
     pub fn errors(&self) -> &[SdkError] {
         &self.errors
     }
 
-    /// What the store itself refused.
+    /// The error returned by the store itself, if any.
     #[must_use]
     pub fn refusal(&self) -> Option<&SdkError> {
         self.errors.last().filter(|error| error.store_code().is_some())
     }
 
-    /// Whether the same request may work later: no member refused it, each was away or could not serve yet.
+    /// Whether a retry may succeed: every member was unreachable or not ready, and none rejected the request.
     #[must_use]
     pub fn may_pass(&self) -> bool {
         self.errors.iter().all(SdkError::may_pass)
     }
 
-    /// All of them as one error.
+    /// Combines the errors into one.
     #[must_use]
     pub fn into_error(mut self) -> SdkError {
         let texts = self.errors.iter().map(SdkError::chain).collect();
@@ -96,7 +96,7 @@ impl KeysCall {
             .query("quorum", quorum)
     }
 
-    /// Writes a key or makes a directory.
+    /// Writes a key or creates a directory.
     #[must_use]
     pub fn put(key: &str) -> Self {
         let mut call = Self::new(Method::PUT, key);
@@ -104,7 +104,7 @@ impl KeysCall {
         call
     }
 
-    /// Makes a key with a name of the store's choice, in the order of the requests.
+    /// Creates an in-order key whose name the store generates.
     #[must_use]
     pub fn post(key: &str) -> Self {
         let mut call = Self::new(Method::POST, key);
@@ -136,14 +136,14 @@ impl KeysCall {
         }
     }
 
-    /// With a parameter in the query.
+    /// Adds a query parameter.
     #[must_use]
     pub fn query(mut self, name: &'static str, value: impl ToString) -> Self {
         self.query.insert(name, value.to_string());
         self
     }
 
-    /// With a parameter in the query, if there is a value.
+    /// Adds a query parameter if the value is set.
     #[must_use]
     pub fn query_if(self, name: &'static str, value: Option<impl ToString>) -> Self {
         match value {
@@ -152,14 +152,14 @@ impl KeysCall {
         }
     }
 
-    /// With a parameter in the form.
+    /// Adds a form parameter.
     #[must_use]
     pub fn form(mut self, name: &'static str, value: impl ToString) -> Self {
         self.form.get_or_insert_default().insert(name, value.to_string());
         self
     }
 
-    /// With a parameter in the form, if there is a value.
+    /// Adds a form parameter if the value is set.
     #[must_use]
     pub fn form_if(self, name: &'static str, value: Option<impl ToString>) -> Self {
         match value {
@@ -179,7 +179,7 @@ impl KeysCall {
     }
 }
 
-/// A key without empty, `.` and `..` parts; a slash at the end stays.
+/// Normalizes a key by resolving empty, `.` and `..` segments. Keeps a trailing slash.
 fn canonical(key: &str) -> String {
     let mut parts = Vec::new();
     for part in key.split('/') {
@@ -200,7 +200,7 @@ fn canonical(key: &str) -> String {
     path
 }
 
-/// `name=value` pairs with blanks as plus signs.
+/// Form-encodes `name=value` pairs, with spaces as `+`.
 fn encoded(pairs: &BTreeMap<&'static str, String>) -> String {
     let mut text = String::new();
     for (name, value) in pairs {
@@ -239,10 +239,10 @@ pub(super) fn base64(bytes: &[u8]) -> String {
 }
 
 impl EtcdClient {
-    /// Sends a request to one member after the other until one answers; what the store refuses is final.
+    /// Tries each member in order until one responds. A store error is not retried.
     ///
     /// # Errors
-    /// One error for each member tried. A single [`SdkError::Store`] is the store's refusal.
+    /// One error per member tried. A single [`SdkError::Store`] means that the store rejected the request.
     pub async fn send(&self, call: &KeysCall) -> Result<KeyAnswer, Failures> {
         let path = call.path();
         let form = call.form.as_ref().map(encoded);
@@ -254,7 +254,7 @@ impl EtcdClient {
         let waits = call.query.contains_key("wait");
         loop {
             let reply = self.send_with_failover(&outgoing).await?;
-            // A server that ends a wait without an event wants to be asked again.
+            // An empty response means that the server closed the long poll without an event, so retry.
             if !(waits && reply.status.is_success() && reply.body.is_empty()) {
                 let parsed = self.parse_key_response(&reply).map_err(Failures::from);
                 self.rotate_if_unavailable(&reply);
@@ -263,7 +263,7 @@ impl EtcdClient {
         }
     }
 
-    /// A request in one's own words, as [`EtcdClient::raw`] sends it.
+    /// Sends a raw request, like [`EtcdClient::raw`].
     ///
     /// # Errors
     /// One error for each member tried.
@@ -278,7 +278,7 @@ impl EtcdClient {
         Ok(reply)
     }
 
-    /// A member that cannot serve is not the first to be asked next time: the others may have a leader.
+    /// If the member cannot serve, starts the next request with another one, which may have a leader.
     pub(super) fn rotate_if_unavailable(&self, reply: &Answer) {
         if no_leader(reply.status) {
             self.preferred.fetch_add(1, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! The members API, and what a member says about its health.
+//! The members API and member health checks.
 
 use std::sync::atomic::Ordering;
 
@@ -12,18 +12,18 @@ use crate::endpoints::Endpoint;
 use crate::error::SdkError;
 use crate::transport::{Answer, Call, Transport};
 
-/// Why a request to the members API came to nothing.
+/// Why a members API request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum MembersError {
-    /// The store refused, in its own words.
+    /// The store rejected the request.
     #[error("{message}")]
     Refused {
         /// The HTTP status.
         status: u16,
-        /// What it says.
+        /// The store's error message.
         message: String,
     },
-    /// No member answered.
+    /// No member responded.
     #[error("no member of the store answered")]
     Unanswered(Failures),
 }
@@ -34,13 +34,13 @@ impl From<Failures> for MembersError {
     }
 }
 
-/// The body of a refusal.
+/// The body of an error response.
 #[derive(Debug, Default, Deserialize)]
 struct MembersErrorBody {
     message: String,
 }
 
-/// What `/health` says: the word of 2.x and 3.x, or the truth value of some proxies.
+/// The `/health` response. The value is a string in etcd 2.x and 3.x, and a boolean in some proxies.
 #[derive(Debug, Deserialize)]
 #[serde(untagged)]
 enum HealthBody {
@@ -49,36 +49,36 @@ enum HealthBody {
 }
 
 impl EtcdClient {
-    /// All members.
+    /// Lists all members.
     ///
     /// # Errors
-    /// What the store refuses, or no member that answers.
+    /// If the store rejects the request or no member responds.
     pub async fn members(&self) -> Result<Vec<Member>, MembersError> {
         let body: MembersBody = self.get_members_json("/v2/members").await?;
         Ok(body.members)
     }
 
-    /// All members with what etcd's list does not tell: who leads, and who has no vote yet.
+    /// Lists all members with their leader and learner status, which etcd's member list lacks.
     ///
     /// # Errors
-    /// As [`EtcdClient::members`]; etcd itself does not know the question.
+    /// Same errors as [`EtcdClient::members`]; etcd does not have this endpoint.
     pub async fn standings(&self) -> Result<Vec<Standing>, MembersError> {
         let body: StandingsBody = self.get_members_json("/berth/members").await?;
         Ok(body.members)
     }
 
-    /// The member that leads.
+    /// The current leader.
     ///
     /// # Errors
-    /// As [`EtcdClient::members`]; during an election there is none.
+    /// Same errors as [`EtcdClient::members`]; also fails during an election.
     pub async fn leader(&self) -> Result<Member, MembersError> {
         self.get_members_json("/v2/members/leader").await
     }
 
-    /// Adds a member that the others reach at these URLs.
+    /// Adds a member with these peer URLs.
     ///
     /// # Errors
-    /// As [`EtcdClient::members`].
+    /// Same errors as [`EtcdClient::members`].
     pub async fn add_member(&self, peer_urls: &[String]) -> Result<Member, MembersError> {
         let reply = self
             .members_request(&Method::POST, "/v2/members", Some(peer_urls))
@@ -86,31 +86,31 @@ impl EtcdClient {
         self.parse_members_json(&reply)
     }
 
-    /// Removes a member for good.
+    /// Permanently removes a member.
     ///
     /// # Errors
-    /// As [`EtcdClient::members`].
+    /// Same errors as [`EtcdClient::members`].
     pub async fn remove_member(&self, id: &str) -> Result<(), MembersError> {
         self.members_request(&Method::DELETE, &member_path(id), None)
             .await
             .map(drop)
     }
 
-    /// Gives a member other peer URLs.
+    /// Updates a member's peer URLs.
     ///
     /// # Errors
-    /// As [`EtcdClient::members`].
+    /// Same errors as [`EtcdClient::members`].
     pub async fn update_member(&self, id: &str, peer_urls: &[String]) -> Result<(), MembersError> {
         self.members_request(&Method::PUT, &member_path(id), Some(peer_urls))
             .await
             .map(drop)
     }
 
-    /// Makes the member with this id lead, or any other if there is none, and waits until it does. It is Berth's own: etcd
-    /// has no such request.
+    /// Transfers leadership to the member with this ID, or to any other member for `None`, and waits for
+    /// completion. A Berth extension to the v2 API.
     ///
     /// # Errors
-    /// As [`EtcdClient::members`].
+    /// Same errors as [`EtcdClient::members`].
     pub async fn move_leader(&self, id: Option<&str>) -> Result<(), MembersError> {
         let text = serde_json::json!({ "id": id }).to_string();
         self.send_json(&Method::PUT, "/v2/members/leader", Some(&text))
@@ -118,10 +118,10 @@ impl EtcdClient {
             .map(drop)
     }
 
-    /// Whether the member at `endpoint` calls itself healthy.
+    /// Whether the member at `endpoint` reports itself healthy.
     ///
     /// # Errors
-    /// No answer, or one that is not `/health`'s.
+    /// If there is no response, or it is not a valid `/health` response.
     pub async fn health(&self, endpoint: &Endpoint) -> Result<bool, SdkError> {
         let member = Transport::new(endpoint.clone()).with_tls(self.tls.clone());
         let call = Call::new(Method::GET, "/health").within(self.limit);
@@ -133,15 +133,15 @@ impl EtcdClient {
         }
     }
 
-    /// The id of the cluster to which the member at `endpoint` belongs; none if it does not tell. Without an endpoint it is that of
-    /// the member that answers all other requests.
+    /// The cluster ID reported by the member at `endpoint`, if any. Without an endpoint, uses the member that
+    /// serves this client's other requests.
     ///
     /// # Errors
-    /// No answer.
+    /// If the member does not respond.
     pub async fn cluster_id(&self, endpoint: Option<&Endpoint>) -> Result<Option<String>, SdkError> {
         let path = "/v2/members";
         let reply = match endpoint {
-            // An observer is shown what the caller asks, and this is beside it.
+            // Hide this internal request from the observer, which should see only the caller's requests.
             None => {
                 let quiet = Self {
                     observer: None,
@@ -213,7 +213,7 @@ impl EtcdClient {
     }
 }
 
-/// An id from a person may hold anything.
+/// Percent-encodes the ID, which is arbitrary user input.
 fn member_path(id: &str) -> String {
     let id: String = percent_encoding::utf8_percent_encode(id, super::FORM_ENCODE_SET).collect();
     format!("/v2/members/{id}")

@@ -1,4 +1,4 @@
-//! A watch that stays open for all its events.
+//! Streaming v2 watches, which deliver many events over one response.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -10,18 +10,18 @@ use super::{EtcdClient, KeyAnswer, KeysCall, OutgoingRequest};
 use crate::error::SdkError;
 use crate::streams::LineStream;
 
-/// The events of a watch as they come.
+/// The events of a streaming watch.
 #[derive(Debug)]
 pub struct EventStream {
     lines: LineStream,
 }
 
 impl EventStream {
-    /// The next event, whose index stands for that of the store; `None` when the member has ended the watch. It may be dropped and
-    /// called again.
+    /// The next event, with its `modifiedIndex` as the store index; `None` once the member closes the watch.
+    /// Cancel-safe.
     ///
     /// # Errors
-    /// A broken connection, or a line that is no event.
+    /// If the connection breaks or a line is not a valid event.
     pub async fn next(&mut self) -> io::Result<Option<KeyAnswer>> {
         let Some(document) = self.lines.next_line().await? else {
             return Ok(None);
@@ -36,11 +36,11 @@ impl EventStream {
 }
 
 impl EtcdClient {
-    /// Opens a [`KeysCall::watch`] as a stream, at the member that answered last. With an index of the past this is for Berth
-    /// alone: etcd sends one event then, and stays silent.
+    /// Opens a [`KeysCall::watch`] as a stream on the member that responded last. Only Berth supports a past
+    /// index: etcd sends one event and then nothing.
     ///
     /// # Errors
-    /// What that member refuses, or its silence.
+    /// If that member rejects the request or does not respond.
     pub async fn stream(&self, watch: KeysCall) -> Result<EventStream, SdkError> {
         let outgoing = OutgoingRequest {
             method: &Method::GET,

@@ -1,4 +1,4 @@
-//! Several writes in one step, which etcd does not have.
+//! Atomic multi-key v2 writes, a Berth extension.
 
 use berth_wire::transaction::{Transaction, TransactionAnswer};
 use http::{Method, StatusCode};
@@ -6,17 +6,18 @@ use http::{Method, StatusCode};
 use super::{EtcdClient, Failures, JSON_TYPE, OutgoingRequest};
 use crate::error::SdkError;
 
-/// The number of the refusal while a member of an early version is in the cluster.
+/// Error code returned while the cluster has a member too old to support transactions.
 const UNSUPPORTED_BY_MEMBER: u16 = 302;
 
 impl EtcdClient {
-    /// Makes all writes in order, or none of them.
+    /// Applies all writes atomically and in order.
     ///
     /// # Errors
-    /// What did not hold, as [`SdkError::Store`] with the key in `cause`: nothing is written then. A store that knows no
-    /// transactions is told apart by [`SdkError::knows_no_transactions`]. Else as [`EtcdClient::set`].
+    /// A failed condition returns [`SdkError::Store`] with the key in `cause`, and nothing is written. Use
+    /// [`SdkError::knows_no_transactions`] to detect a store without transactions. Other errors are as for
+    /// [`EtcdClient::set`].
     pub async fn transaction(&self, transaction: &Transaction) -> Result<TransactionAnswer, SdkError> {
-        // Documents of strings and numbers can always be written.
+        // Serializing strings and numbers cannot fail.
         let text = serde_json::to_string(transaction).unwrap_or_default();
         let outgoing = OutgoingRequest {
             method: &Method::POST,
@@ -32,7 +33,7 @@ impl EtcdClient {
         }
         let error = self.parse_error(&reply);
         if error.store_code() == Some(0) {
-            // Without a number the document is of another API.
+            // A body without an error code is not a keys API error.
             return Err(self.unexpected(&reply));
         }
         Err(error)
@@ -40,11 +41,11 @@ impl EtcdClient {
 }
 
 impl SdkError {
-    /// Whether a transaction was refused because the store knows none: etcd, an early Berth, or a cluster with a member of
-    /// an early version. Nothing was written; single writes still work.
+    /// Whether the store does not support transactions: etcd, an old Berth, or a cluster with an old member.
+    /// Nothing was written; single writes still work.
     #[must_use]
     pub fn knows_no_transactions(&self) -> bool {
-        // An early Berth has its own paths for root alone, and says so first.
+        // Old Berth versions restrict `/berth` paths to root, so they return 401 before 404.
         let unknown = [
             StatusCode::NOT_FOUND,
             StatusCode::METHOD_NOT_ALLOWED,

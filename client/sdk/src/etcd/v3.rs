@@ -1,4 +1,4 @@
-//! etcd's v3 API in its JSON form, below `/v3/`. The messages are those of `berth-etcd3`.
+//! Client for the etcd v3 JSON gateway under `/v3/`, using the messages of `berth-etcd3`.
 
 use berth_etcd3::json::{self, Json};
 use http::header::HeaderValue;
@@ -10,34 +10,34 @@ use crate::error::SdkError;
 use crate::streams::LineStream;
 use crate::transport::Transport;
 
-/// Longest answer within a stream; a longer one breaks it. A fragment of a watch has 2 MiB as protobuf, and small events take
-/// six times as much as JSON.
+/// Maximum size of one streamed response; a larger one fails the stream. A watch fragment is 2 MiB as
+/// protobuf, and small events are six times larger as JSON.
 const MAX_LINE_BYTES: usize = 64 << 20;
 
-/// Why a call of v3 failed.
+/// Why a v3 call failed.
 #[derive(Debug, thiserror::Error)]
 pub enum V3Error {
-    /// The store answered with an error of the API.
+    /// The store returned an API error.
     #[error("{message}")]
     Status {
-        /// The status code of gRPC.
+        /// The gRPC status code.
         code: i64,
-        /// What the store says, such as `etcdserver: permission denied`.
+        /// The error message, such as `etcdserver: permission denied`.
         message: String,
     },
-    /// No answer of the API came. A store without v3 gives [`SdkError::Unexpected`] with status 404.
+    /// No valid API response was received. A store without v3 yields [`SdkError::Unexpected`] with status 404.
     #[error(transparent)]
     Call(#[from] SdkError),
 }
 
-/// The status codes of gRPC that callers tell apart.
+/// The gRPC status codes that callers handle.
 const DEADLINE_EXCEEDED: i64 = 4;
 const NOT_FOUND: i64 = 5;
 const UNAVAILABLE: i64 = 14;
 const UNAUTHENTICATED: i64 = 16;
 
 impl V3Error {
-    /// Whether the same call may work soon: the store is away or has no leader.
+    /// Whether the error is transient: the store is unreachable or has no leader.
     #[must_use]
     pub fn may_pass(&self) -> bool {
         match self {
@@ -46,26 +46,26 @@ impl V3Error {
         }
     }
 
-    /// Whether the call named a lease that the store does not have.
+    /// Whether the call referred to a lease that does not exist.
     #[must_use]
     pub fn is_lease_missing(&self) -> bool {
         matches!(self, Self::Status { code: NOT_FOUND, message } if message.contains("lease"))
     }
 
-    /// Whether the store does not accept the token, as when it has expired.
+    /// Whether the store rejected the auth token, for example because it expired.
     #[must_use]
     pub fn is_token_refused(&self) -> bool {
         matches!(self, Self::Status { code, .. } if *code == UNAUTHENTICATED)
     }
 
-    /// The text with those of all sources, for a log line.
+    /// The error message followed by those of all its sources, on one line.
     #[must_use]
     pub fn chain(&self) -> String {
         berth_wire::failure::chain(self)
     }
 }
 
-/// The answers of a call that has many.
+/// The responses of a streaming call.
 #[derive(Debug)]
 pub struct V3Stream {
     lines: LineStream,
@@ -73,10 +73,10 @@ pub struct V3Stream {
 }
 
 impl V3Stream {
-    /// Waits for the next answer, without a limit. Loses nothing when it is dropped meanwhile.
+    /// Waits for the next response, without a timeout. Cancel-safe.
     ///
     /// # Errors
-    /// What the store says, or a connection that broke or ended.
+    /// If the store returns an error, or the connection breaks or closes.
     pub async fn next<A: Json>(&mut self) -> Result<A, V3Error> {
         let broken = |source| SdkError::Broken {
             endpoint: self.member.endpoint().clone(),
@@ -94,17 +94,19 @@ impl V3Stream {
 }
 
 impl EtcdClient {
-    /// The same with a token of `auth/authenticate` on every request, in the place of a name and a password.
+    /// Sends a token from `auth/authenticate` with every request instead of a user name and password.
     #[must_use]
     pub fn with_token(mut self, token: &str) -> Self {
         self.authorization = HeaderValue::from_str(token).ok();
         self
     }
 
-    /// Calls a method with one answer, or `lease/keepalive` with one request. `path` is what follows `/v3/`, such as `kv/range`.
+    /// Calls a unary method, or `lease/keepalive` with a single request. `path` is relative to `/v3/`, such
+    /// as `kv/range`.
     ///
     /// # Errors
-    /// What the store says, or no member that answers. After an error that [`V3Error::may_pass`], a write may have been made.
+    /// If the store returns an error or no member responds. After a transient error ([`V3Error::may_pass`]),
+    /// a write may have been applied.
     pub async fn v3<A: Json>(&self, path: &str, request: &impl Json) -> Result<A, V3Error> {
         let (path, text) = path_and_body(path, request);
         let reply = self.send_with_failover(&post(&path, &text)).await;
@@ -119,10 +121,10 @@ impl EtcdClient {
         Ok(message.ok_or_else(|| self.unexpected(&reply))?)
     }
 
-    /// Calls a method with many answers, such as `watch`, at the member that answered last.
+    /// Calls a streaming method, such as `watch`, on the member that responded last.
     ///
     /// # Errors
-    /// What the store says, or no answer.
+    /// If the store returns an error or does not respond.
     pub async fn v3_stream(&self, path: &str, request: &impl Json) -> Result<V3Stream, V3Error> {
         let (path, text) = path_and_body(path, request);
         let member = self.member(self.preferred.load(std::sync::atomic::Ordering::Relaxed));
@@ -151,7 +153,8 @@ fn post<'a>(path: &'a str, text: &'a str) -> OutgoingRequest<'a> {
     }
 }
 
-/// The error of the API that a document is. In a stream it stands below `error`, and etcd 3.4 and 3.5 call its code `grpc_code`.
+/// Extracts an API error from a JSON response. In streams it is nested under `error`, and etcd 3.4 and 3.5
+/// name the code `grpc_code`.
 fn failure(document: &Value) -> Option<V3Error> {
     let status = document
         .get("error")

@@ -1,4 +1,4 @@
-//! Containers: the create request, list rows, the inspect document, and the answer of wait.
+//! Container types: create, list, inspect and wait.
 
 use std::collections::BTreeMap;
 
@@ -6,13 +6,14 @@ use serde::{Deserialize, Serialize};
 
 use super::{EndpointSettings, HostConfig, NetworkSettings, NetworkingConfig, PathSet, Words};
 
-/// What the client of docker leaves out.
+/// Used to omit zero values, as the Docker client does.
 fn is_zero(number: &i64) -> bool {
     *number == 0
 }
 
 document! {
-    /// What a container is made of, apart from the host: the top level of a create request, `Config` of an inspect.
+    /// A container's host-independent configuration: the top level of a create request, and `Config` in an
+    /// inspect response.
     pub struct ContainerConfig {
         pub hostname: String,
         pub domainname: String,
@@ -67,13 +68,13 @@ document! {
         pub retries: i64,
     }
 
-    /// The answer of create.
+    /// The response to a container create request.
     pub struct CreateResponse {
         pub id: String,
         pub warnings: Vec<String>,
     }
 
-    /// `State` of an inspect.
+    /// `State` in a container inspect response.
     pub struct ContainerState {
         pub status: String,
         pub running: bool,
@@ -91,14 +92,14 @@ document! {
         pub health: Option<HealthState>,
     }
 
-    /// `State.Health` of an inspect.
+    /// `State.Health` in a container inspect response.
     pub struct HealthState {
         pub status: String,
         pub failing_streak: i64,
         pub log: Vec<HealthLogEntry>,
     }
 
-    /// How one probe went.
+    /// The result of one health check probe.
     pub struct HealthLogEntry {
         pub start: String,
         pub end: String,
@@ -106,7 +107,7 @@ document! {
         pub output: String,
     }
 
-    /// The inspect document of a container.
+    /// The response to a container inspect request.
     pub struct ContainerInspect {
         pub id: String,
         pub created: String,
@@ -138,7 +139,7 @@ document! {
         pub network_settings: NetworkSettings,
     }
 
-    /// Where the layers of a container or image are.
+    /// The storage driver and layer locations of a container or image.
     pub struct GraphDriver {
         pub name: String,
         pub data: BTreeMap<String, String>,
@@ -203,7 +204,7 @@ document! {
         pub protocol: String,
     }
 
-    /// The answer of wait.
+    /// The response to a container wait request.
     pub struct WaitResponse {
         pub error: Option<WaitError>,
         pub status_code: i64,
@@ -214,21 +215,22 @@ document! {
         pub message: String,
     }
 
-    /// The answer of a prune.
+    /// The response to a container prune request.
     pub struct PruneContainersResponse {
         pub containers_deleted: Option<Vec<String>>,
         pub space_reclaimed: u64,
     }
 }
 
-/// The body of a create request: the configuration at the top level, the host's and the network's part beside it.
+/// The body of a container create request: the container config at the top level, plus `HostConfig` and
+/// `NetworkingConfig`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CreateRequest {
-    /// The container's part.
+    /// The host-independent configuration.
     #[serde(flatten)]
     pub config: ContainerConfig,
-    /// The host's part.
+    /// The host-specific configuration.
     #[serde(rename = "HostConfig", deserialize_with = "super::nullable")]
     pub host_config: HostConfig,
     /// The networks to join.

@@ -1,22 +1,22 @@
-//! Disk usage, prunes, the processes of a container, and the answer of an update.
+//! Response types for disk usage, prune, top and update.
 
 use std::collections::BTreeMap;
 
 use super::{ContainerSummary, ImageDeleteItem, ImageSummary};
 
 document! {
-    /// The answer of `top`: a row of texts for each process.
+    /// The response to `top`: one row of strings per process.
     pub struct TopResponse {
         pub titles: Vec<String>,
         pub processes: Vec<Vec<String>>,
     }
 
-    /// The answer of an update.
+    /// The response to a container update.
     pub struct UpdateResponse {
         pub warnings: Option<Vec<String>>,
     }
 
-    /// What is on the disk; sizes in bytes.
+    /// The response to `/system/df`; sizes are in bytes.
     pub struct DiskUsage {
         pub layers_size: i64,
         pub images: Vec<ImageSummary>,
@@ -38,13 +38,13 @@ document! {
         pub usage_data: DiskVolumeUsage,
     }
 
-    /// Who uses a volume; -1 for what is not known.
+    /// A volume's reference count and size; -1 if unknown.
     pub struct DiskVolumeUsage {
         pub ref_count: i64,
         pub size: i64,
     }
 
-    /// A piece of a build cache.
+    /// A build cache entry.
     pub struct DiskCache {
         #[serde(rename = "ID")]
         pub id: String,
@@ -59,13 +59,13 @@ document! {
         pub usage_count: i64,
     }
 
-    /// The answer of a prune of images.
+    /// The response to an image prune request.
     pub struct PruneImagesResponse {
         pub images_deleted: Option<Vec<ImageDeleteItem>>,
         pub space_reclaimed: u64,
     }
 
-    /// The answer of a prune of what builds have kept.
+    /// The response to a build cache prune request.
     pub struct PruneBuildResponse {
         pub caches_deleted: Option<Vec<String>>,
         pub space_reclaimed: u64,

@@ -1,4 +1,4 @@
-//! Further processes in a running container: what is to run, how it begins, and what became of it.
+//! Exec types: create, start and inspect.
 
 use super::Words;
 
@@ -26,7 +26,7 @@ document! {
         pub console_size: Option<Vec<u32>>,
     }
 
-    /// The inspect document of an exec; the exit code is `null` until it has ended.
+    /// The response to an exec inspect request. The exit code is `null` until the process exits.
     pub struct ExecInspect {
         #[serde(rename = "ID")]
         pub id: String,
@@ -43,7 +43,7 @@ document! {
         pub pid: i64,
     }
 
-    /// The command of an exec; Docker spells these names in small letters.
+    /// The command of an exec instance. Docker uses lowercase names for these fields.
     pub struct ExecProcess {
         #[serde(rename = "tty")]
         pub tty: bool,

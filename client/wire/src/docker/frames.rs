@@ -1,13 +1,14 @@
-//! The framing of container output on one connection: eight bytes of header, then the payload.
+//! Docker's multiplexed output stream: each frame is an 8-byte header followed by the payload.
 
 use std::fmt;
 
-/// Largest payload a decoder accepts. Docker's daemon never writes frames near this; a larger one is a broken stream.
+/// Maximum payload that the decoder accepts. dockerd's frames are far smaller, so a larger one indicates a
+/// corrupt stream.
 pub const MAX_FRAME_PAYLOAD: usize = 16 * 1024 * 1024;
 
 const HEADER_LEN: usize = 8;
 
-/// Where a frame's bytes were written to.
+/// The stream that a frame belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Stream {
     /// Standard input (unused on the wire).
@@ -16,12 +17,12 @@ pub enum Stream {
     Stdout,
     /// Standard error.
     Stderr,
-    /// A message of the daemon itself.
+    /// A message from the daemon itself.
     System,
 }
 
 impl Stream {
-    /// The first byte of a frame.
+    /// The stream's code, which is the first byte of a frame header.
     #[must_use]
     pub fn code(self) -> u8 {
         match self {
@@ -32,7 +33,7 @@ impl Stream {
         }
     }
 
-    /// The stream of a first byte.
+    /// Parses the first byte of a frame header.
     #[must_use]
     pub fn from_code(code: u8) -> Option<Self> {
         match code {
@@ -45,21 +46,21 @@ impl Stream {
     }
 }
 
-/// One piece of output.
+/// One chunk of container output.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Frame {
-    /// Where it was written to.
+    /// The stream that the output was written to.
     pub stream: Stream,
-    /// The bytes.
+    /// The output bytes.
     pub payload: Vec<u8>,
 }
 
-/// Why a stream of frames cannot be read on.
+/// An error decoding a multiplexed stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FrameError {
-    /// The header names no known stream.
+    /// The header has an unknown stream code.
     UnknownStream(u8),
-    /// The header announces more than [`MAX_FRAME_PAYLOAD`].
+    /// The header's length exceeds [`MAX_FRAME_PAYLOAD`].
     TooLong(usize),
     /// The stream ended inside a frame.
     Truncated,
@@ -77,7 +78,7 @@ impl fmt::Display for FrameError {
 
 impl std::error::Error for FrameError {}
 
-/// The header of a frame. The length is cut to 32 bits; callers send pieces far below that.
+/// Builds a frame header. The length saturates at 32 bits; callers send much smaller chunks.
 #[must_use]
 pub fn frame_header(stream: Stream, length: usize) -> [u8; HEADER_LEN] {
     let length = u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes();
@@ -90,7 +91,7 @@ pub fn encode_frame(stream: Stream, payload: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(payload);
 }
 
-/// How many of these bytes are whole frames; what follows them is one that is still on its way.
+/// The number of leading bytes that form complete frames; the rest is a partial frame.
 #[must_use]
 pub fn whole_frames(bytes: &[u8]) -> usize {
     let mut end = 0;
@@ -104,7 +105,7 @@ pub fn whole_frames(bytes: &[u8]) -> usize {
     end
 }
 
-/// Cuts received bytes into frames, whatever pieces they come in.
+/// Incrementally decodes frames from arbitrarily split input.
 #[derive(Debug, Default)]
 pub struct FrameDecoder {
     buffer: Vec<u8>,
@@ -118,17 +119,17 @@ impl FrameDecoder {
         Self::default()
     }
 
-    /// Takes received bytes.
+    /// Appends received bytes to the buffer.
     pub fn push(&mut self, bytes: &[u8]) {
         self.buffer.drain(..self.read);
         self.read = 0;
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// The next whole frame, or `None` until more bytes come.
+    /// The next complete frame; `None` if more input is needed.
     ///
     /// # Errors
-    /// A header that no daemon writes; the stream cannot be read on then.
+    /// If the header is invalid. Decoding cannot continue afterwards.
     pub fn next_frame(&mut self) -> Result<Option<Frame>, FrameError> {
         let rest = &self.buffer[self.read..];
         let Some((header, rest)) = rest.split_first_chunk::<HEADER_LEN>() else {
@@ -147,10 +148,10 @@ impl FrameDecoder {
         Ok(Some(Frame { stream, payload }))
     }
 
-    /// Says whether the stream may end here.
+    /// Checks that the stream ended on a frame boundary.
     ///
     /// # Errors
-    /// [`FrameError::Truncated`] inside a frame.
+    /// [`FrameError::Truncated`] if a partial frame remains.
     pub fn finish(&self) -> Result<(), FrameError> {
         if self.read == self.buffer.len() {
             Ok(())

@@ -1,14 +1,14 @@
-//! The host's part of a container: resources, mounts, ports, security.
+//! A container's `HostConfig`: resources, mounts, ports and security.
 
 use std::collections::BTreeMap;
 
 use super::Words;
 
-/// Published ports by `port/protocol`; a port without bindings gets a free one.
+/// Published ports by `port/protocol`. A port without bindings gets a free host port.
 pub type PortMap = BTreeMap<String, Option<Vec<PortBinding>>>;
 
 document! {
-    /// `HostConfig` of a create request and of an inspect.
+    /// `HostConfig` in create requests and inspect responses.
     pub struct HostConfig {
         pub binds: Option<Vec<String>>,
         #[serde(rename = "ContainerIDFile")]
@@ -97,45 +97,45 @@ document! {
         pub init: Option<bool>,
     }
 
-    /// Where the log goes.
+    /// The log driver and its options.
     pub struct LogConfig {
         #[serde(rename = "Type")]
         pub driver: String,
         pub config: BTreeMap<String, String>,
     }
 
-    /// What happens after an exit.
+    /// Whether a container is restarted after it exits.
     pub struct RestartPolicy {
         pub name: String,
         pub maximum_retry_count: i64,
     }
 
-    /// One host side of a published port; an empty `host_port` asks for a free one.
+    /// The host address of a published port. An empty `host_port` requests a free port.
     pub struct PortBinding {
         pub host_ip: String,
         pub host_port: String,
     }
 
-    /// A block device and its weight.
+    /// A block device and its I/O weight.
     pub struct WeightDevice {
         pub path: String,
         pub weight: u16,
     }
 
-    /// A block device and its rate.
+    /// A block device and its I/O rate limit.
     pub struct ThrottleDevice {
         pub path: String,
         pub rate: u64,
     }
 
-    /// A device of the host given to a container.
+    /// A host device exposed to a container.
     pub struct DeviceMapping {
         pub path_on_host: String,
         pub path_in_container: String,
         pub cgroup_permissions: String,
     }
 
-    /// Devices asked for by capability (`--gpus`).
+    /// Devices requested by capability (`--gpus`).
     pub struct DeviceRequest {
         pub driver: String,
         pub count: i64,

@@ -1,4 +1,4 @@
-//! Images: the configuration, list rows, the inspect document, the answer of remove.
+//! Image types: config, list, inspect and delete.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{GraphDriver, HealthConfig, PathSet, Words, nullable};
 
 document! {
-    /// `config` of an image: what a container takes over unless its request says otherwise.
+    /// An image's `config`: defaults that a container inherits unless its create request overrides them.
     pub struct ImageConfig {
         pub user: String,
         #[serde(skip_serializing_if = "PathSet::is_empty")]
@@ -47,7 +47,7 @@ document! {
         pub labels: BTreeMap<String, String>,
     }
 
-    /// The inspect document of an image.
+    /// The response to an image inspect request.
     pub struct ImageInspect {
         pub id: String,
         pub repo_tags: Vec<String>,
@@ -56,7 +56,7 @@ document! {
         pub comment: String,
         pub created: String,
         pub container: String,
-        /// Always empty, and never left out: docker-compose 1.29 looks into it before it makes a container anew.
+        /// Always empty but never omitted: docker-compose 1.29 reads it before recreating a container.
         pub container_config: ImageConfig,
         pub docker_version: String,
         pub author: String,
@@ -71,19 +71,19 @@ document! {
         pub metadata: ImageMetadata,
     }
 
-    /// The layers of an image, lowest first.
+    /// An image's layers, base layer first.
     pub struct RootFs {
         #[serde(rename = "Type")]
         pub kind: String,
         pub layers: Vec<String>,
     }
 
-    /// What is known about an image apart from its content.
+    /// Local image metadata that is not part of the image content.
     pub struct ImageMetadata {
         pub last_tag_time: String,
     }
 
-    /// One step of how an image came about.
+    /// One entry of an image's build history.
     pub struct ImageHistoryItem {
         pub id: String,
         pub created: i64,
@@ -93,7 +93,7 @@ document! {
         pub comment: String,
     }
 
-    /// One line of the answer of remove: a name or an id.
+    /// One entry of an image delete response: an untagged name or a deleted ID.
     pub struct ImageDeleteItem {
         #[serde(skip_serializing_if = "Option::is_none")]
         pub untagged: Option<String>,
@@ -102,7 +102,7 @@ document! {
     }
 }
 
-/// A repository that a registry has found, as it says it itself.
+/// A repository in a registry's search results, in the registry's format.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[allow(

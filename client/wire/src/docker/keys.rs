@@ -1,12 +1,13 @@
-//! The keys with which a client leaves a terminal without ending what runs in it: both ends look for them.
+//! Detach key sequences, which leave an attached terminal without stopping its process. Both client and
+//! engine scan for them.
 
-/// ctrl-p, ctrl-q
+/// The default sequence: ctrl-p, ctrl-q.
 const DEFAULT: [u8; 2] = [16, 17];
 
-/// Keys of one sequence; more are refused.
+/// Maximum number of keys in a detach sequence.
 const MAX_KEYS: usize = 64;
 
-/// A text that is no list of keys.
+/// An invalid detach key specification.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DetachKeysError(String);
 
@@ -18,19 +19,19 @@ impl std::fmt::Display for DetachKeysError {
 
 impl std::error::Error for DetachKeysError {}
 
-/// Looks for a sequence of keys in what a client types.
+/// Detects the detach sequence in a client's input.
 #[derive(Debug, Clone)]
 pub struct DetachKeys {
     keys: Vec<u8>,
-    /// How many of them have been typed; held back meanwhile.
+    /// Number of keys matched so far. They are withheld from the terminal until the match fails.
     typed: usize,
 }
 
 impl DetachKeys {
-    /// Reads a list such as `ctrl-p,ctrl-q` or `a,b`; an empty one means the default.
+    /// Parses a list such as `ctrl-p,ctrl-q` or `a,b`. An empty string selects the default.
     ///
     /// # Errors
-    /// A text that is no such list.
+    /// If the string is not a valid key list.
     pub fn parse(text: &str) -> Result<Self, DetachKeysError> {
         let invalid = || DetachKeysError(text.to_owned());
         let keys = match text {
@@ -47,8 +48,8 @@ impl DetachKeys {
         Ok(Self { keys, typed: 0 })
     }
 
-    /// Takes what was typed. Appends what goes on to the terminal; true when the sequence is complete, and nothing after
-    /// it is taken then.
+    /// Scans input and appends the bytes to forward to `out`. Returns true once the detach sequence is
+    /// complete, ignoring any later input.
     pub fn take(&mut self, input: &[u8], out: &mut Vec<u8>) -> bool {
         for byte in input {
             if *byte != self.keys[self.typed] {

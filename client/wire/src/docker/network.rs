@@ -1,4 +1,4 @@
-//! Networks: endpoints of a create request, settings of an inspect, the network list.
+//! Network types: endpoint settings, inspect and list.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ document! {
         pub endpoints_config: BTreeMap<String, Option<EndpointSettings>>,
     }
 
-    /// The wished or the actual place of a container in a network.
+    /// A container's requested or actual endpoint in a network.
     pub struct EndpointSettings {
         #[serde(rename = "IPAMConfig")]
         pub ipam_config: Option<EndpointIpam>,
@@ -39,7 +39,7 @@ document! {
         pub gw_priority: i64,
     }
 
-    /// Addresses that a request asks for.
+    /// Static IP addresses requested for an endpoint.
     pub struct EndpointIpam {
         #[serde(rename = "IPv4Address", skip_serializing_if = "String::is_empty")]
         pub ipv4_address: String,
@@ -49,7 +49,7 @@ document! {
         pub link_local_ips: Option<Vec<String>>,
     }
 
-    /// `NetworkSettings` of an inspect.
+    /// `NetworkSettings` in a container inspect response.
     pub struct NetworkSettings {
         pub bridge: String,
         #[serde(rename = "SandboxID")]
@@ -73,7 +73,7 @@ document! {
         pub networks: BTreeMap<String, EndpointSettings>,
     }
 
-    /// A network as the list and its inspect show it.
+    /// A network in list and inspect responses.
     pub struct NetworkResource {
         pub name: String,
         pub id: String,
@@ -94,7 +94,7 @@ document! {
         pub labels: BTreeMap<String, String>,
     }
 
-    /// How a network gives out addresses.
+    /// A network's IP address management (IPAM) settings.
     pub struct NetworkIpam {
         pub driver: String,
         pub options: Option<BTreeMap<String, String>>,
@@ -113,12 +113,12 @@ document! {
         pub auxiliary_addresses: BTreeMap<String, String>,
     }
 
-    /// The network that another one takes its settings from.
+    /// The config-only network that another network inherits its settings from.
     pub struct NetworkReference {
         pub network: String,
     }
 
-    /// A container in the inspect document of a network.
+    /// A container in a network inspect response.
     pub struct NetworkContainer {
         pub name: String,
         #[serde(rename = "EndpointID")]
@@ -150,7 +150,7 @@ document! {
         pub labels: BTreeMap<String, String>,
     }
 
-    /// The answer of a network create request.
+    /// The response to a network create request.
     pub struct NetworkCreated {
         pub id: String,
         pub warning: String,
@@ -168,7 +168,7 @@ document! {
         pub force: bool,
     }
 
-    /// The answer of a prune.
+    /// The response to a network prune request.
     pub struct PruneNetworksResponse {
         pub networks_deleted: Option<Vec<String>>,
     }

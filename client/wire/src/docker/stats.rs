@@ -1,10 +1,11 @@
-//! What a container uses: the document of `stats`, one for each second. Its names are not spelled as all others are.
+//! Container resource usage: the `stats` response, streamed once per second. Unlike other Docker types, its
+//! JSON names are snake case.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// Declares a part of the document: every field optional, `null` the same as absent.
+/// Declares a stats struct: all fields optional, and `null` treated as missing.
 macro_rules! stats_structs {
     ($($(#[$meta:meta])* pub struct $name:ident { $($(#[$field_meta:meta])* pub $field:ident: $ty:ty,)* })*) => {$(
         $(#[$meta])*
@@ -22,7 +23,7 @@ macro_rules! stats_structs {
 }
 
 stats_structs! {
-    /// One look at a container. One that does not run has only its names.
+    /// One resource usage sample. For a stopped container, only the name and ID are set.
     pub struct ContainerStats {
         pub read: String,
         pub preread: String,
@@ -39,7 +40,7 @@ stats_structs! {
         pub networks: BTreeMap<String, NetworkStats>,
     }
 
-    /// Processes and threads.
+    /// Process and thread count.
     pub struct PidsStats {
         #[serde(skip_serializing_if = "is_zero")]
         pub current: u64,
@@ -47,7 +48,7 @@ stats_structs! {
         pub limit: u64,
     }
 
-    /// Block devices.
+    /// Block I/O statistics.
     pub struct BlkioStats {
         pub io_service_bytes_recursive: Option<Vec<BlkioEntry>>,
         pub io_serviced_recursive: Option<Vec<BlkioEntry>>,
@@ -59,7 +60,7 @@ stats_structs! {
         pub sectors_recursive: Option<Vec<BlkioEntry>>,
     }
 
-    /// One number of one block device.
+    /// One I/O counter of one block device.
     pub struct BlkioEntry {
         pub major: u64,
         pub minor: u64,
@@ -67,7 +68,7 @@ stats_structs! {
         pub value: u64,
     }
 
-    /// Nothing on Linux.
+    /// Always empty on Linux.
     pub struct StorageStats {
         #[serde(skip_serializing_if = "is_zero")]
         pub read_count_normalized: u64,
@@ -92,14 +93,14 @@ stats_structs! {
         pub usage_in_usermode: u64,
     }
 
-    /// What a quota of CPU time has held back.
+    /// CPU throttling caused by the container's quota.
     pub struct ThrottlingData {
         pub periods: u64,
         pub throttled_periods: u64,
         pub throttled_time: u64,
     }
 
-    /// Memory in bytes; without a limit of its own `limit` is all of the host's.
+    /// Memory usage in bytes. If the container has no memory limit, `limit` is the host's total memory.
     pub struct MemoryStats {
         #[serde(skip_serializing_if = "is_zero")]
         pub usage: u64,
@@ -113,7 +114,7 @@ stats_structs! {
         pub limit: u64,
     }
 
-    /// One network interface, as the container sees it.
+    /// Counters of one network interface, from the container's side.
     pub struct NetworkStats {
         pub rx_bytes: u64,
         pub rx_packets: u64,

@@ -1,11 +1,11 @@
-//! The daemon itself: errors, version, info, events and progress lines.
+//! Daemon-level types: errors, version, info, events and progress messages.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 document! {
-    /// The answer of `/version`.
+    /// The response to `/version`.
     pub struct VersionInfo {
         pub platform: VersionPlatform,
         pub components: Vec<VersionComponent>,
@@ -26,14 +26,14 @@ document! {
         pub name: String,
     }
 
-    /// One part of the product.
+    /// The version of one engine component.
     pub struct VersionComponent {
         pub name: String,
         pub version: String,
         pub details: BTreeMap<String, String>,
     }
 
-    /// The answer of `/info`.
+    /// The response to `/info`.
     pub struct SystemInfo {
         #[serde(rename = "ID")]
         pub id: String,
@@ -97,7 +97,7 @@ document! {
         pub warnings: Option<Vec<String>>,
     }
 
-    /// Drivers by kind.
+    /// Available drivers, by type.
     pub struct Plugins {
         pub volume: Vec<String>,
         pub network: Vec<String>,
@@ -105,7 +105,7 @@ document! {
         pub log: Vec<String>,
     }
 
-    /// What is known about registries.
+    /// The daemon's registry configuration.
     pub struct RegistryConfig {
         #[serde(rename = "InsecureRegistryCIDRs")]
         pub insecure_registry_cidrs: Vec<String>,
@@ -113,7 +113,7 @@ document! {
         pub mirrors: Vec<String>,
     }
 
-    /// A runtime by path.
+    /// The path of a container runtime.
     pub struct Runtime {
         #[serde(rename = "path")]
         pub path: String,
@@ -127,16 +127,16 @@ document! {
         pub control_available: bool,
     }
 
-    /// The answer of requests that make one thing.
+    /// The response to a request that creates an object.
     pub struct IdResponse {
         pub id: String,
     }
 }
 
-/// The body of an error answer.
+/// The body of an error response.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ErrorBody {
-    /// What went wrong, in words for people.
+    /// The human-readable error message.
     #[serde(default)]
     pub message: String,
 }
@@ -145,22 +145,22 @@ pub struct ErrorBody {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct EventMessage {
-    /// The action again, on container and image events.
+    /// Duplicate of the action, set on container and image events.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub status: String,
-    /// The id again, on container and image events.
+    /// Duplicate of the actor's ID, set on container and image events.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub id: String,
     /// The image, on container events.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub from: String,
-    /// `container`, `image`, `network`.
+    /// The object type, such as `container`, `image` or `network`.
     #[serde(rename = "Type")]
     pub kind: String,
-    /// What happened.
+    /// The event name, such as `start`.
     #[serde(rename = "Action")]
     pub action: String,
-    /// To whom.
+    /// The object that the event is about.
     #[serde(rename = "Actor")]
     pub actor: EventActor,
     /// Always `local`.
@@ -172,14 +172,14 @@ pub struct EventMessage {
     pub time_nano: i64,
 }
 
-/// Whom an event is about.
+/// The object that an event is about.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct EventActor {
     /// The object's id.
     #[serde(rename = "ID")]
     pub id: String,
-    /// What there is to say about it, labels included.
+    /// The object's attributes, including its labels.
     #[serde(rename = "Attributes")]
     pub attributes: BTreeMap<String, String>,
 }
@@ -188,58 +188,58 @@ pub struct EventActor {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ProgressMessage {
-    /// A line of progress, or the id of the result.
+    /// A progress message, or the ID of the result.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub status: Option<String>,
     /// Raw text.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stream: Option<String>,
-    /// The end by failure.
+    /// The error message, if the operation failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// The same with a code.
+    /// The error message with an error code.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error_detail: Option<ProgressError>,
-    /// What the line is about: a layer, a tag.
+    /// The layer or tag that the message refers to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
-    /// How far it is.
+    /// Progress in bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub progress_detail: Option<ProgressDetail>,
-    /// What is for programs only.
+    /// Additional machine-readable data.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub aux: Option<serde_json::Value>,
 }
 
-/// How far something is; both are left out where that is not known.
+/// Transfer progress. Both fields are omitted if unknown.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ProgressDetail {
-    /// Bytes that are done.
+    /// Bytes transferred so far.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub current: Option<u64>,
-    /// All of them.
+    /// Total bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub total: Option<u64>,
 }
 
-/// Why something ended.
+/// The error that terminated a progress stream.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ProgressError {
-    /// What clients exit with, if there is one.
+    /// The exit code that the client should use, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub code: Option<i64>,
-    /// Words for people.
+    /// The human-readable error message.
     pub message: String,
 }
 
-/// The answer of a login.
+/// The response to a registry login.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct LoginResponse {
-    /// What is to be used instead of the password, if there is such a thing.
+    /// A token to use instead of the password, if the registry issued one.
     pub identity_token: String,
-    /// Words for people.
+    /// The human-readable status message.
     pub status: String,
 }

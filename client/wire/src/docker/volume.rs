@@ -1,11 +1,11 @@
-//! Volumes, and what `cp` and `diff` tell of files.
+//! Volume types, and the file information used by `cp` and `diff`.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 document! {
-    /// A volume as lists and inspects show it.
+    /// A volume in list and inspect responses.
     pub struct VolumeResource {
         pub created_at: String,
         pub driver: String,
@@ -18,13 +18,13 @@ document! {
         pub usage_data: Option<VolumeUsage>,
     }
 
-    /// How large a volume is, and how many containers have it; -1 for not known.
+    /// A volume's size and the number of containers using it; -1 if unknown.
     pub struct VolumeUsage {
         pub size: i64,
         pub ref_count: i64,
     }
 
-    /// The request for a volume; without a name one is chosen.
+    /// The body of a volume create request. A name is generated if none is given.
     pub struct VolumeCreate {
         pub name: String,
         pub driver: String,
@@ -38,7 +38,7 @@ document! {
         pub warnings: Option<Vec<String>>,
     }
 
-    /// The answer of a prune of volumes.
+    /// The response to a volume prune request.
     pub struct PruneVolumesResponse {
         pub volumes_deleted: Option<Vec<String>>,
         pub space_reclaimed: u64,
@@ -51,18 +51,18 @@ document! {
     }
 }
 
-/// What `X-Docker-Container-Path-Stat` says of a file, in base64.
+/// File metadata, sent base64-encoded in the `X-Docker-Container-Path-Stat` header.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PathStat {
-    /// The last name of the path.
+    /// The last component of the path.
     pub name: String,
-    /// Bytes.
+    /// Size in bytes.
     pub size: i64,
-    /// Permission bits, and Go's bits for the kind of file.
+    /// Permission and file type bits, as in Go's `FileMode`.
     pub mode: u32,
-    /// RFC 3339.
+    /// Modification time in RFC 3339 format.
     pub mtime: String,
-    /// Where a link leads, as an absolute path; empty for everything else.
+    /// The absolute target of a symlink; empty for other file types.
     pub link_target: String,
 }

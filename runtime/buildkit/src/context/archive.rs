@@ -1,4 +1,4 @@
-//! Files as a tar archive.
+//! Converts received `fsutil` entries into a tar archive.
 
 use std::ffi::OsStr;
 use std::io;
@@ -11,7 +11,7 @@ use tar::{Builder, EntryType, Header};
 use crate::proto::session::Stat;
 use berth_grpc::{Code, Status};
 
-/// Archives are made of these.
+/// The tar block size.
 const BLOCK_SIZE: u64 = 512;
 
 /// Bits of Go's `FileMode`.
@@ -27,13 +27,13 @@ const STICKY: u32 = 1 << 20;
 const IRREGULAR: u32 = 1 << 19;
 const TYPE_MASK: u32 = DIRECTORY | SYMLINK | DEVICE | PIPE | SOCKET | CHAR_DEVICE | IRREGULAR;
 
-/// The one attribute that means something in an image.
+/// The only extended attribute that is kept in images.
 const CAPABILITIES: &str = "security.capability";
 
 const NANOSECONDS: i64 = 1_000_000_000;
 
 impl Stat {
-    /// Whether it has contents of its own; further names of a file have none.
+    /// Whether this is a regular file with its own contents, as opposed to a hard link.
     pub(crate) fn is_file(&self) -> bool {
         self.mode & TYPE_MASK == 0 && self.link.is_empty()
     }
@@ -46,7 +46,8 @@ impl Stat {
         u64::try_from(self.size).unwrap_or(0)
     }
 
-    /// The same in a directory. A further name of a file says where that is, a symbolic link where it leads from its own place.
+    /// Moves the entry under `directory`. Hard link targets are prefixed too; symlink targets are relative to
+    /// the link and stay unchanged.
     pub(super) fn with_prefix(mut self, directory: &str) -> Self {
         if directory.is_empty() {
             return self;
@@ -82,7 +83,7 @@ impl Stat {
     }
 }
 
-/// Kind and permissions of an entry in Go's bits.
+/// Converts a tar entry's type and permissions to Go's `FileMode`.
 pub(crate) fn go_mode(kind: EntryType, mode: u32) -> u32 {
     let kinds = [
         (kind.is_dir(), DIRECTORY),
@@ -103,9 +104,9 @@ pub(crate) fn go_mode(kind: EntryType, mode: u32) -> u32 {
 /// An archive that is being written.
 pub(super) struct Archive {
     builder: Builder<Vec<u8>>,
-    /// Bytes of the file that are still to come.
+    /// Remaining bytes of the current file.
     remaining: u64,
-    /// Bytes up to a whole block.
+    /// Padding needed to fill the current file's last block.
     padding: u64,
     name: String,
 }
@@ -122,12 +123,12 @@ impl Default for Archive {
 }
 
 impl Archive {
-    /// The end of the entry before, and the head of this one.
+    /// Returns the previous entry's padding followed by this entry's header.
     pub(super) fn entry(&mut self, stat: &Stat) -> Result<Option<Bytes>, Status> {
         self.end_file()?;
         let path = Path::new(OsStr::from_bytes(&stat.path));
         self.name = path.display().to_string();
-        // Nobody can connect to a socket that was copied.
+        // Skip sockets, since a copied socket is useless.
         if let Some(kind) = stat.kind() {
             self.write_header(stat, kind, path)
                 .map_err(|error| Status::new(Code::InvalidArgument, format!("{}: {error}", self.name)))?;
@@ -164,7 +165,7 @@ impl Archive {
         self.builder.append_data(&mut header, path, io::empty())
     }
 
-    /// A piece of the file. What was written to it since it was told of is left out.
+    /// A chunk of the current file. Data beyond the announced size is discarded.
     pub(super) fn data(&mut self, mut data: Bytes) -> Option<Bytes> {
         data.truncate(usize::try_from(self.remaining).unwrap_or(usize::MAX));
         self.remaining -= data.len() as u64;
@@ -173,7 +174,7 @@ impl Archive {
 
     fn end_file(&mut self) -> Result<(), Status> {
         if self.remaining > 0 {
-            let reason = format!("{}: it became shorter while it was sent", self.name);
+            let reason = format!("{}: file shrank during transfer", self.name);
             return Err(Status::new(Code::FailedPrecondition, reason));
         }
         let padding = usize::try_from(self.padding).unwrap_or(0);
@@ -187,7 +188,7 @@ impl Archive {
         Some(Bytes::from(bytes)).filter(|bytes| !bytes.is_empty())
     }
 
-    /// The end of the last entry and of the archive.
+    /// Returns the last entry's padding and the end-of-archive marker.
     pub(super) fn finish(mut self) -> Result<Bytes, Status> {
         self.end_file()?;
         let end = self.builder.into_inner();
@@ -275,6 +276,6 @@ mod tests {
         archive.entry(&stat("a", 0o644, 5, "")).unwrap();
         archive.data(Bytes::from_static(b"abc"));
         let error = archive.entry(&stat("b", 0o644, 0, "")).unwrap_err();
-        assert_eq!(error.message(), "a: it became shorter while it was sent");
+        assert_eq!(error.message(), "a: file shrank during transfer");
     }
 }

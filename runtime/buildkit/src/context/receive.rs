@@ -1,5 +1,5 @@
-//! The receiving half of `fsutil`: asks for contents ahead, so that small files do not cost a journey each, and gives all out in
-//! the order in which the client told of them.
+//! The receiving side of `fsutil`. Prefetches contents to avoid a round trip per small file, and yields
+//! entries in the order the client listed them.
 
 use std::collections::VecDeque;
 
@@ -9,21 +9,21 @@ use crate::caller::StreamingCall;
 use crate::proto::session::{DATA, ERROR, FINISH, Packet, REQUEST, STAT, Stat};
 use berth_grpc::{Code, Status};
 
-/// Bytes of files that are asked for ahead; one that is longer comes alone.
+/// Maximum bytes to prefetch. A larger file is requested on its own.
 const MAX_PREFETCH_BYTES: u64 = 8 << 20;
 
-/// Files that are asked for at once: clients have room for 128.
+/// Maximum outstanding file requests. Clients can queue 128.
 const MAX_PREFETCH_FILES: usize = 64;
 
-/// Files and directories of a build; more of them fail it.
+/// Maximum number of files and directories; exceeding it fails the build.
 const MAX_ENTRIES: u32 = 5_000_000;
 
-/// What comes out.
+/// An item yielded by the file receiver.
 #[derive(Debug)]
 pub(super) enum TransferItem {
     /// The next file, directory or link.
     Entry(Stat),
-    /// A piece of that file.
+    /// A chunk of the current file's contents.
     Data(Bytes),
 }
 
@@ -35,15 +35,15 @@ struct Entry {
     is_fully_received: bool,
 }
 
-/// All that a client tells of.
+/// Receives the files that a client lists.
 #[derive(Debug)]
 pub(super) struct FileReceiver {
     call: StreamingCall,
-    /// Those that are not given out yet; numbers go on.
+    /// Entries not yet fully yielded, with consecutive IDs.
     waiting: VecDeque<Entry>,
-    /// The number of the first of them.
+    /// The ID of the first waiting entry.
     first_id: u32,
-    /// How many of them have been looked at, whether their contents are needed.
+    /// Number of waiting entries already considered for prefetching.
     prefetch_cursor: usize,
     bytes_ahead: u64,
     files_ahead: usize,
@@ -63,7 +63,7 @@ impl FileReceiver {
         }
     }
 
-    /// What is next; none at the end.
+    /// The next entry or chunk; `None` at the end.
     pub(super) async fn next(&mut self) -> Result<Option<TransferItem>, Status> {
         loop {
             if let Some(received) = self.take() {
@@ -146,7 +146,7 @@ impl FileReceiver {
                     .filter(|index| *index < self.prefetch_cursor)
                     .and_then(|index| self.waiting.get_mut(index))
                     .filter(|entry| !entry.is_fully_received);
-                let entry = entry.ok_or_else(|| protocol_error("sent what nobody asked for"))?;
+                let entry = entry.ok_or_else(|| protocol_error("sent unrequested data"))?;
                 if packet.data.is_empty() {
                     entry.is_fully_received = true;
                 } else {
@@ -162,7 +162,7 @@ impl FileReceiver {
         Ok(())
     }
 
-    /// Tells the client that all is here, and waits for its end.
+    /// Tells the client that the transfer is complete and waits for it to close the call.
     async fn finish(&mut self) -> Result<(), Status> {
         let end = Packet {
             kind: FINISH,

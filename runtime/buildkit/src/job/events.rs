@@ -1,23 +1,23 @@
-//! What the builder tells, as steps that clients draw.
+//! Translates build events into the progress steps that clients display.
 
 use berth_engine::{BuildEvent, LayerStage, PullEvent};
 use tokio::sync::mpsc;
 
 use crate::progress::{Progress, Step};
 
-/// Digits of a digest that people see.
+/// Number of digest characters to display.
 const SHORT_DIGEST_LEN: usize = 19;
 
-/// What is left when the builder tells nothing more.
+/// Progress state after the last build event.
 #[derive(Debug)]
 pub(super) struct FinalProgress<'a> {
-    /// The step in which it ended.
+    /// The step that was running when the build ended.
     pub(super) open: Option<Step<'a>>,
-    /// The image that was made.
+    /// ID of the built image.
     pub(super) image: Option<String>,
 }
 
-/// Shows all until the builder is done.
+/// Forwards build events as progress updates until the build finishes.
 pub(super) async fn forward_events(
     progress: &Progress,
     mut events: mpsc::Receiver<BuildEvent>,
@@ -55,7 +55,7 @@ pub(super) async fn forward_events(
     shown
 }
 
-/// Ends a step and begins another.
+/// Finishes the current step and starts the next.
 async fn start_next_step<'a>(progress: &'a Progress, open: &mut Option<Step<'a>>, name: &str) {
     if let Some(step) = open.take() {
         step.finish(None).await;

@@ -1,4 +1,4 @@
-//! Failures as BuildKit's clients show them: with the lines of the Dockerfile around it.
+//! Build errors with source locations, so that BuildKit clients show the surrounding Dockerfile lines.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -8,10 +8,10 @@ use serde_json::json;
 use berth_grpc::Any;
 use berth_grpc::{Code, Status};
 
-/// What clients know a place in a file by.
+/// Type URL of the gRPC error detail that holds a source location.
 const SOURCE_TYPE_URL: &str = "github.com/moby/buildkit/errdefs.Source+json";
 
-/// The Dockerfile that a failure is about.
+/// The Dockerfile that an error refers to.
 #[derive(Debug)]
 pub(super) struct Source {
     name: String,
@@ -26,7 +26,7 @@ impl Source {
         }
     }
 
-    /// Says what has failed, in the words that people search for.
+    /// Converts a build error to a gRPC status in BuildKit's wording, which users search for.
     pub(super) fn status(&self, failure: &Failure) -> Status {
         let Failure::Build(failure) = failure else {
             return Status::new(Code::Unknown, failure.to_string());

@@ -6,7 +6,7 @@ use prost::Message;
 
 use super::{Empty, Timestamp};
 
-/// One who builds.
+/// A BuildKit worker.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct WorkerRecord {
     #[prost(string, tag = "1")]
@@ -28,7 +28,7 @@ pub(crate) struct Platform {
     pub(crate) os: String,
 }
 
-/// What answers, by its name.
+/// Name and version of the server.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct BuildkitVersion {
     #[prost(string, tag = "1")]
@@ -49,7 +49,7 @@ pub(crate) struct InfoResponse {
     pub(crate) version: Option<BuildkitVersion>,
 }
 
-/// What comes of a build.
+/// A requested build output.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Exporter {
     #[prost(string, tag = "1")]
@@ -64,7 +64,7 @@ pub(crate) struct SolveRequest {
     pub(crate) reference: String,
     #[prost(message, optional, tag = "2")]
     pub(crate) definition: Option<Definition>,
-    /// That of older clients, which know only one.
+    /// Used by older clients, which support only one exporter.
     #[prost(string, tag = "3")]
     pub(crate) exporter: String,
     #[prost(btree_map = "string, string", tag = "4")]
@@ -84,7 +84,7 @@ pub(crate) struct SolveRequest {
 pub(crate) struct Definition {
     #[prost(bytes = "vec", repeated, tag = "1")]
     pub(crate) operations: Vec<Vec<u8>>,
-    /// By the digest of the operation. Clients want them to be there, whatever they say.
+    /// Metadata by operation digest. Clients require the entries, even if they are empty.
     #[prost(btree_map = "string, message", tag = "2")]
     pub(crate) details: BTreeMap<String, Empty>,
 }
@@ -101,7 +101,7 @@ pub(crate) struct StatusRequest {
     pub(crate) reference: String,
 }
 
-/// News of a build.
+/// A build progress update.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct StatusResponse {
     #[prost(message, repeated, tag = "1")]
@@ -114,7 +114,7 @@ pub(crate) struct StatusResponse {
     pub(crate) warnings: Vec<VertexWarning>,
 }
 
-/// A step, as clients draw it.
+/// A build step, as displayed by clients.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Vertex {
     #[prost(string, tag = "1")]
@@ -131,7 +131,7 @@ pub(crate) struct Vertex {
     pub(crate) error: String,
 }
 
-/// A part of a step.
+/// Progress of a subtask within a build step.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct VertexStatus {
     #[prost(string, tag = "1")]
@@ -150,7 +150,7 @@ pub(crate) struct VertexStatus {
     pub(crate) completed: Option<Timestamp>,
 }
 
-/// What a step says.
+/// Log output of a build step.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct VertexLog {
     #[prost(string, tag = "1")]
@@ -179,7 +179,7 @@ pub(crate) struct DiskUsageResponse {
     pub(crate) records: Vec<UsageRecord>,
 }
 
-/// Something that builds keep.
+/// A build cache record.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct UsageRecord {
     #[prost(string, tag = "1")]

@@ -1,4 +1,4 @@
-//! `moby.buildkit.v1.frontend.LLBBridge`: how a client steers its build.
+//! `moby.buildkit.v1.frontend.LLBBridge`: the gateway API through which a client drives its build.
 
 use std::collections::BTreeMap;
 
@@ -44,14 +44,14 @@ pub(crate) struct SolveResponse {
     pub(crate) result: Option<BuildResult>,
 }
 
-/// What a build came to.
+/// The result of a build.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct BuildResult {
     #[prost(oneof = "Made", tags = "1, 3")]
     pub(crate) made: Option<Made>,
 }
 
-/// The two ways to say it for one platform.
+/// The two encodings of a single-platform build result.
 #[derive(Clone, PartialEq, Oneof)]
 pub(crate) enum Made {
     #[prost(string, tag = "1")]
@@ -64,7 +64,7 @@ pub(crate) enum Made {
 pub(crate) struct Reference {
     #[prost(string, tag = "1")]
     pub(crate) id: String,
-    /// By this the client gives it to another build.
+    /// The client uses this definition to pass the result to another build.
     #[prost(message, optional, tag = "2")]
     pub(crate) definition: Option<Definition>,
 }

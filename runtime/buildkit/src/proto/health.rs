@@ -2,7 +2,7 @@
 
 use prost::Message;
 
-/// All is well.
+/// The `SERVING` status of the gRPC health protocol.
 pub(crate) const SERVING: i32 = 1;
 
 #[derive(Clone, Copy, PartialEq, Eq, Message)]

@@ -1,5 +1,5 @@
-//! `pb`: graphs of operations. Clients give the result of one build to another one as such a graph; here it says which image that
-//! is, and no other graph is understood.
+//! `pb`: LLB graphs. Clients pass one build's result to another as LLB. The only supported graph is a
+//! reference to a locally built image.
 
 use prost::Message;
 use sha2::{Digest, Sha256};
@@ -7,10 +7,10 @@ use sha2::{Digest, Sha256};
 use super::Empty;
 use super::control::Definition;
 
-/// What begins the name of an image that was built here.
+/// Source prefix of a locally built image.
 const IMAGE_PREFIX: &str = "berth-image://";
 
-/// `pb.Op`: takes from other operations, or from a source.
+/// `pb.Op`: an operation that reads from other operations or from a source.
 #[derive(Clone, PartialEq, Message)]
 struct Operation {
     #[prost(message, repeated, tag = "1")]
@@ -34,7 +34,7 @@ struct Source {
 }
 
 impl Definition {
-    /// Stands for an image by its id.
+    /// Creates an LLB definition that refers to an image by ID.
     pub(crate) fn from_image(id: &str) -> Self {
         let source = Operation {
             source: Some(Source {
@@ -46,7 +46,7 @@ impl Definition {
         let digest = Sha256::digest(&source);
         let digest: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
         let digest = format!("sha256:{digest}");
-        // The last one only says which one counts.
+        // The terminal operation only points to the result.
         let last = Operation {
             inputs: vec![Input {
                 digest: digest.clone(),
@@ -59,7 +59,7 @@ impl Definition {
         }
     }
 
-    /// The image that it stands for.
+    /// The ID of the image that this definition refers to.
     pub(crate) fn image(&self) -> Option<String> {
         let [source, _] = self.operations.as_slice() else {
             return None;

@@ -1,4 +1,5 @@
-//! What is asked on the connection where the client answers: files (`fsutil.types`, `moby.filesync.v1`), credentials, secrets.
+//! Messages of the services that the client provides on its session connection: files (`fsutil.types`,
+//! `moby.filesync.v1`), credentials and secrets.
 
 use std::collections::BTreeMap;
 
@@ -24,10 +25,10 @@ pub(crate) struct Packet {
     pub(crate) data: bytes::Bytes,
 }
 
-/// `fsutil.types.Stat`. The mode has Go's bits.
+/// `fsutil.types.Stat`. `mode` uses Go's `os.FileMode` bits.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Stat {
-    /// Names of files need not be text.
+    /// File names need not be valid UTF-8.
     #[prost(bytes = "vec", tag = "1")]
     pub(crate) path: Vec<u8>,
     #[prost(uint32, tag = "2")]

@@ -1,10 +1,11 @@
-//! What Docker's documents say about the things that tie a container to a host. Pure.
+//! Pure functions that extract a container's host dependencies from Docker API objects.
 
 use berth_wire::cluster::Reserved;
 use berth_wire::docker::{ContainerInspect, HostConfig, PortMap};
 use serde_json::{Map, Value};
 
-/// How many images, volumes and networks a host reports; the others count only while it responds.
+/// Maximum number of images, volumes or networks in a host's status. The rest are visible only while the host
+/// is reachable.
 pub(crate) const MAX_LISTED: usize = 1_000;
 /// The label that Compose puts on the containers, networks and volumes of a project.
 pub(crate) const COMPOSE_PROJECT: &str = "com.docker.compose.project";
@@ -12,7 +13,7 @@ pub(crate) const COMPOSE_PROJECT: &str = "com.docker.compose.project";
 /// Networks that every host has.
 const BUILTIN_NETWORKS: [&str; 6] = ["", "default", "bridge", "host", "none", "nat"];
 
-/// Microseconds of the period that a quota without one refers to.
+/// CFS period that applies when only a CPU quota is set.
 const DEFAULT_CPU_PERIOD_MICROS: i64 = 100_000;
 
 /// Whether this is the name of a user-defined network.
@@ -44,7 +45,7 @@ pub(crate) fn shared_with(host: &HostConfig) -> impl Iterator<Item = &str> {
     all.filter(|reference| !reference.is_empty())
 }
 
-/// The memory and the processors that a container reserves: its limits, or the memory that it was promised.
+/// The memory and CPU that a container reserves: its limits, or its memory reservation if larger.
 pub(crate) fn resources(host: &HostConfig) -> Reserved {
     let period = if host.cpu_period > 0 {
         host.cpu_period
@@ -59,7 +60,7 @@ pub(crate) fn resources(host: &HostConfig) -> Reserved {
     }
 }
 
-/// Each port of a container with a port of the host that is named for it, as `80/tcp`.
+/// Pairs each container port with its fixed host port, formatted like `80/tcp`.
 pub(crate) fn ports_of(bindings: &PortMap) -> impl Iterator<Item = (&str, String)> {
     bindings.iter().flat_map(|(inner, bindings)| {
         let protocol = inner.split_once('/').map_or("tcp", |(_, protocol)| protocol);
@@ -73,7 +74,7 @@ pub(crate) fn ports_of(bindings: &PortMap) -> impl Iterator<Item = (&str, String
     })
 }
 
-/// Some members of a document.
+/// Copies the named fields of a JSON object.
 pub(crate) fn pick(document: &Value, names: &[&str]) -> Value {
     let picked = names
         .iter()
@@ -81,7 +82,7 @@ pub(crate) fn pick(document: &Value, names: &[&str]) -> Value {
     Value::Object(picked.collect::<Map<_, _>>())
 }
 
-/// The body that creates a network like the one that was inspected.
+/// Builds a network create request from a network's inspect output.
 pub(crate) fn network_body(inspected: &Value) -> Value {
     pick(
         inspected,
@@ -98,12 +99,12 @@ pub(crate) fn network_body(inspected: &Value) -> Value {
     )
 }
 
-/// Whether a volume has the name that an engine gives to those without one.
+/// Whether the name looks like that of an anonymous volume (64 hex digits).
 pub(crate) fn is_anonymous(volume: &str) -> bool {
     volume.len() == 64 && volume.bytes().all(|letter| letter.is_ascii_hexdigit())
 }
 
-/// Whether the store has a host's volume, or never will.
+/// Whether the host's stored status lists the volume, or never will because it is anonymous or the list is full.
 pub(crate) fn is_volume_reported(state: &berth_scheduler::State, host: &str, name: &str) -> bool {
     let volumes = state.status.get(host).map(|status| &status.inventory.volumes);
     is_anonymous(name) || volumes.is_some_and(|volumes| volumes.contains(name) || volumes.len() >= MAX_LISTED)

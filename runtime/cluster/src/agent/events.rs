@@ -1,4 +1,4 @@
-//! What has happened in the engine since the agent last looked.
+//! Tracks engine changes since the agent's last refresh.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicBool;
@@ -12,15 +12,15 @@ use tokio::time::sleep;
 
 use super::AgentState;
 
-/// Pause before the engine is asked for its events again.
+/// Delay before reconnecting to the engine's event stream.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Events of containers that change nothing which the cluster knows of them.
+/// Container events that do not affect cluster state.
 const IGNORED_ACTIONS: [&str; 9] = [
     "exec_", "attach", "resize", "top", "archive", "extract", "export", "copy", "commit",
 ];
 
-/// What has to be looked at again.
+/// Engine objects that must be inspected again.
 #[derive(Debug, Default)]
 pub(super) struct PendingChanges {
     /// Events may have been missed.
@@ -35,7 +35,7 @@ pub(crate) struct EngineEvents {
     changed: Mutex<PendingChanges>,
     for_agent: Notify,
     pub(crate) for_status: Notify,
-    /// The store may have another status than the one that was reported last.
+    /// The stored host status may differ from the last one written.
     pub(crate) status_may_be_stale: AtomicBool,
 }
 

@@ -1,5 +1,5 @@
-//! The deadlines of containers that must never run twice. [`LeaseClock`] works them out from the writes to the host's lease; the engine
-//! hands them to its keeper.
+//! Fencing deadlines of at-most-once containers. [`LeaseClock`] derives them from writes to the host's lease,
+//! and the engine passes them to the keeper.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -11,10 +11,10 @@ use tokio::sync::watch;
 
 use super::AgentState;
 
-/// Longest wait for the view to show a new lease; after that the next renewal brings the deadlines.
+/// How long to wait for the local view to show a new lease. On timeout, the next renewal sets the deadlines.
 const VIEW_SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Times since the boot, by container.
+/// Fencing deadlines by container ID, as time since boot.
 pub(crate) type Deadlines = BTreeMap<String, Duration>;
 
 #[derive(Debug)]
@@ -23,7 +23,7 @@ pub(crate) struct Fencing {
     deadlines: watch::Sender<Deadlines>,
 }
 
-/// The keeper's clock.
+/// Reads `CLOCK_BOOTTIME`, the clock that the keeper uses.
 fn since_boot() -> Duration {
     Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or_default()
 }
@@ -41,7 +41,7 @@ impl Fencing {
         self.lease_clock.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether no container that this view has on this host can have failed over.
+    /// Whether it is certain that none of the containers that `view` places on this host has failed over.
     pub(crate) fn rules_out_failover(&self, view: &State) -> bool {
         self.lease_clock().is_guaranteed_valid(view, since_boot())
     }
@@ -50,20 +50,20 @@ impl Fencing {
         self.lease_clock().release(id);
     }
 
-    /// The store does not have the host's lease.
+    /// Records that the host's lease is gone from the store.
     pub(crate) fn mark_lease_lost(&self) {
         self.lease_clock().mark_lost();
     }
 }
 
 impl AgentState {
-    /// The host is about to write its lease.
+    /// Call before writing the host's lease.
     pub(crate) fn begin_lease_write(&self) -> LeaseWrite {
         let view = self.store.snapshot();
         self.fencing.lease_clock().start_write(&view, since_boot())
     }
 
-    /// The store has applied that write at this index: the lease lasts for at least so many seconds.
+    /// Extends the fencing deadlines after the store applied a lease write at `index` with a TTL of `seconds`.
     pub(crate) async fn confirm_lease_write(&self, write: LeaseWrite, seconds: u64, index: u64) {
         let lease = Duration::from_secs(seconds);
         self.fencing
@@ -85,7 +85,7 @@ impl AgentState {
         });
     }
 
-    /// None for a container that may run twice.
+    /// A container's fencing deadline; `None` unless it is an at-most-once container.
     pub(crate) fn deadline(&self, id: &str) -> Option<Duration> {
         let record = self.records.get(id).filter(|record| record.request.is_single())?;
         let view = self.store.snapshot();
@@ -96,11 +96,11 @@ impl AgentState {
         )
     }
 
-    /// Returns when a container has no deadline, or one that is still ahead.
+    /// Waits until the container's fencing deadline, if it has one, is in the future.
     pub(crate) async fn wait_until_unfenced(&self, id: &str) {
         let mut renewals = self.fencing.deadlines.subscribe();
         while self.deadline(id).is_some_and(|deadline| deadline <= since_boot()) {
-            // This host has the sender.
+            // Cannot fail: `self` owns the sender.
             drop(renewals.changed().await);
         }
     }

@@ -1,4 +1,5 @@
-//! Images travel from host to host by their digests. No login is stored: the host that a client asked has pulled with the client's.
+//! Copies images between hosts by digest. No registry credentials are stored: the host that received the
+//! request pulled with the client's.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -11,27 +12,27 @@ use tokio::time::{Instant, sleep};
 use super::AgentState;
 use crate::error::ClusterError;
 
-/// Pause after an image could not be fetched in advance.
+/// Retry delay after a failed image prefetch.
 const PREFETCH_RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// After this time the scheduler may ask for an image again.
+/// How long a fetch failure is reported before the scheduler may request the image again.
 const FAILURE_TTL: Duration = Duration::from_secs(20);
-/// A slow failure counts longer, so that all hosts of a cluster have tried before the first one is asked again.
+/// Slow failures are reported for longer, so that every host gets a try before the first one is asked again.
 const FAILURE_TTL_FACTOR: u32 = 100;
 const MAX_FAILURE_TTL: Duration = Duration::from_secs(600);
 
-/// Whether the engine of this host has an image of this id or name.
+/// Whether the local engine has an image with this ID or name.
 async fn exists_locally(agent: &AgentState, image: &str) -> Result<bool, ClusterError> {
     Ok(agent.engines.local().image(image).await?.is_some())
 }
 
-/// Gets an image that this host lacks: from a host that has it, or else from its registry if that asks for no login.
+/// Fetches a missing image from another host, falling back to an anonymous registry pull.
 pub(super) async fn fetch(
     agent: &AgentState,
     image: &Image,
     container: &Container,
 ) -> Result<(), ClusterError> {
     let _guard = agent.fetching.lock(&image.id).await;
-    let mut last_error = "no host that answers has it".to_owned();
+    let mut last_error = "no reachable host has it".to_owned();
     let mut sources = sources(agent, image, container).into_iter();
     let mut may_pull = !image.digest.is_empty();
     while !exists_locally(agent, &image.id).await? {
@@ -64,7 +65,7 @@ pub(super) async fn prefetch(agent: &AgentState, image: &Image, container: &Cont
     let Err(error) = fetch(agent, image, container).await else {
         return;
     };
-    tracing::debug!(image = image.name, reason = %error, "cannot fetch the image in advance");
+    tracing::debug!(image = image.name, reason = %error, "cannot prefetch the image");
     let expires = Instant::now() + MAX_FAILURE_TTL.min(FAILURE_TTL + started.elapsed() * FAILURE_TTL_FACTOR);
     agent
         .fetching
@@ -101,8 +102,8 @@ fn sources(agent: &AgentState, image: &Image, container: &Container) -> Vec<Stri
     sources
 }
 
-/// Gives an image the name that the client called it by. The image that was tagged last is what a name means in the cluster, so
-/// this is left out wherever it would change the meaning of a name, or bring back one that was removed before a move.
+/// Tags an image with the name that the client used. Across the cluster the most recent tag wins, so this is
+/// skipped if it would repoint a name or restore a tag removed before a move.
 pub(super) async fn tag(
     agent: &AgentState,
     image: &Image,
@@ -116,7 +117,7 @@ pub(super) async fn tag(
             .get(&image.id)
             .is_some_and(|names| names.contains(&name))
     });
-    // The status of a removed host is gone, and tells nothing about its names.
+    // A removed host has no status, so its tags are unknown.
     let from = container.plan.as_ref().filter(|_| container.observed().is_some());
     let has_moved = from.is_some_and(|plan| agent.store.snapshot().status.contains_key(&plan.from));
     if name.contains('@') || has_moved && !is_in_use || exists_locally(agent, &name).await? {
@@ -132,12 +133,12 @@ pub(super) async fn tag(
     if is_contested {
         return Ok(());
     }
-    // The container is created from the id all the same.
+    // Ignore errors: the container is created from the image ID anyway.
     drop(agent.engines.local().tag(&image.id, &image.name).await);
     Ok(())
 }
 
-/// A name as engines list it: with a tag, and without Docker Hub's prefixes.
+/// Normalizes an image name to Docker's familiar form: with a tag and without Docker Hub prefixes.
 pub(crate) fn familiar_name(name: &str) -> String {
     let name = name
         .trim_start_matches("docker.io/")
@@ -146,12 +147,12 @@ pub(crate) fn familiar_name(name: &str) -> String {
     format!("{name}{}", if has_tag { "" } else { ":latest" })
 }
 
-/// The images that this host is fetching, or has failed to.
+/// Image fetches in progress on this host, and recent failures.
 #[derive(Debug, Default)]
 pub(crate) struct ImageFetches {
-    /// One task fetches an image at a time; the others find it there afterwards.
+    /// Per-image locks, so that concurrent tasks fetch an image only once.
     locks: Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>,
-    /// Until when it counts, and the error, by the image's id.
+    /// Expiry time and error message of each failed fetch, by image ID.
     pub(crate) failures: watch::Sender<BTreeMap<String, (Instant, String)>>,
 }
 

@@ -1,4 +1,4 @@
-//! The agent's own look at its engine. It begins from nothing at each start: the last word before a reboot is worth nothing.
+//! The agent's cache of engine state. It is rebuilt at every start, because state from before a reboot is stale.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,18 +16,18 @@ use super::status::status_of;
 use super::{StepOutcome, Warnings};
 use crate::error::ClusterError;
 
-/// A container of the host's own socket, as far as it concerns the cluster's.
+/// The parts of a local (non-cluster) container that affect cluster containers.
 #[derive(Debug)]
 struct LocalContainer {
     name: String,
     reserved: Reserved,
-    /// What it shares, and itself.
+    /// The container itself and the resources that it shares.
     ties: BTreeSet<LocalResource>,
-    /// Names and ids of containers that are not in `ties` yet.
+    /// Names and IDs of referenced containers that are not resolved yet.
     references: Vec<String>,
 }
 
-/// They show what `--volumes-from` shares also after its container was renamed.
+/// A container's volumes. They reveal `--volumes-from` sharing even after the source container is renamed.
 fn volumes_of(inspected: &ContainerInspect) -> impl Iterator<Item = LocalResource> {
     let volumes = inspected.mounts.iter().filter(|mount| !mount.name.is_empty());
     volumes.map(|mount| LocalResource::Volume(mount.name.clone()))
@@ -40,13 +40,13 @@ pub(super) struct Observer {
     /// The cluster's containers.
     placed: BTreeMap<String, Arc<ContainerInspect>>,
     local_containers: BTreeMap<String, LocalContainer>,
-    /// Bodies that recreate networks, by their ids.
+    /// Network create requests by network ID.
     networks: BTreeMap<String, Value>,
     warnings: Warnings,
 }
 
 impl Observer {
-    /// A step for a container has ended.
+    /// Records the outcome of a container's step.
     pub(super) fn record_outcome(&mut self, agent: &AgentState, id: &str, outcome: StepOutcome) {
         if outcome.is_touched {
             agent.events.mark_container_changed(id);
@@ -62,7 +62,7 @@ impl Observer {
             .extend(outcome.failure.map(|failure| (id.to_owned(), failure)));
     }
 
-    /// The cluster's containers may have changed.
+    /// Updates the cache after the cluster state changes.
     pub(super) fn sync_with_cluster(&mut self, agent: &AgentState, state: &State) {
         let is_placed = |id: &String| state.containers.contains_key(id);
         self.local.failures.retain(|id, _| is_placed(id));
@@ -78,7 +78,7 @@ impl Observer {
         }
     }
 
-    /// Looks at what has changed; true if anything has. After a failure all is looked at the next time.
+    /// Inspects changed objects and returns whether there were any. After an error, the next call inspects everything.
     pub(super) async fn refresh(&mut self, agent: &AgentState) -> Result<bool, ClusterError> {
         let mut changed = agent.events.take();
         changed.everything |= !self.has_observed;
@@ -112,7 +112,7 @@ impl Observer {
             local_containers_changed |= self.inspect(agent, id).await?;
         }
         if !std::mem::replace(&mut self.has_observed, true) {
-            // The process has ended between the record and the create, or between the removal and the end of the record.
+            // Drop orphaned records: the daemon exited before creating the container, or after removing it.
             for id in agent
                 .records
                 .ids()
@@ -144,7 +144,7 @@ impl Observer {
         Ok(())
     }
 
-    /// True if it is, or was, a container of the host's own socket.
+    /// Inspects a container and returns whether it is, or was, a local (non-cluster) container.
     async fn inspect(&mut self, agent: &AgentState, id: &str) -> Result<bool, ClusterError> {
         let inspected = agent.engines.local().container(id).await?;
         let was_neighbour = self.local_containers.remove(id).is_some();
@@ -168,7 +168,8 @@ impl Observer {
         Ok(was_neighbour)
     }
 
-    /// Ties the neighbours that were just inspected to the placed containers that they name. A name wins over a short id.
+    /// Resolves references from newly inspected local containers to cluster containers. Names take precedence
+    /// over ID prefixes.
     fn resolve_references(&mut self) {
         let names: BTreeSet<String> = self
             .local_containers
@@ -224,12 +225,12 @@ impl Observer {
         sum
     }
 
-    /// Why a running container could not start again, on any host: a container whose namespace it shares or that it is linked to
-    /// has ended. A link to a removed container is dropped in a move.
+    /// Names a stopped or removed dependency (shared namespace or link) that would prevent a running
+    /// container from restarting on any host. Links to removed containers do not count: a move drops them.
     fn missing_dependency(&self, inspected: &ContainerInspect, request: &Request) -> Option<String> {
         let host = &inspected.host_config;
         let modes = [&host.network_mode, &host.pid_mode, &host.ipc_mode];
-        // Only those of the default network are shown, and only they need their target.
+        // Inspect lists only links on the default network, and only those require their target.
         let links = request.create["HostConfig"]["Links"]
             .as_array()
             .filter(|_| host.links.is_some());
@@ -254,7 +255,7 @@ impl Observer {
         })
     }
 
-    /// Brings what the reconciliation knows of a container up to date.
+    /// Refreshes the reconciler's entry for a container.
     fn update_instance(&mut self, agent: &AgentState, id: &str) {
         let Some(record) = agent.records.get(id) else {
             self.local.instances.remove(id);

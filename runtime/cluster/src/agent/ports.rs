@@ -1,5 +1,5 @@
-//! Finds published ports that a program of the host has taken, before a container is created here. The scheduler knows only the
-//! ports of containers.
+//! Detects published ports already used by a host process, before creating a container. The scheduler tracks
+//! only containers' ports.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, TcpListener, UdpSocket};
@@ -9,7 +9,7 @@ use berth_wire::docker::PortMap;
 
 use super::AgentState;
 
-/// Of a large range only the first ports are tried.
+/// Only the first ports of a large range are probed.
 const MAX_PROBES: usize = 100;
 
 /// The ports of a request that cannot be bound now, with their protocols.
@@ -43,7 +43,8 @@ fn bound_ports(bindings: &PortMap) -> Vec<(u16, &str)> {
         .collect()
 }
 
-/// Why a new container, or one in a planned move, would not start here. None if the scheduler has asked a second time.
+/// Describes a port conflict for a new container or a planned move. Returns `None` if the scheduler is
+/// retrying a new container on this host.
 pub(super) async fn conflict(agent: &AgentState, container: &Container) -> Option<String> {
     let is_first_attempt = !container.plan.as_ref()?.failed.contains_key(&agent.identity.id);
     if !(container.is_handing_over() || container.observed().is_none() && is_first_attempt) {
@@ -55,7 +56,7 @@ pub(super) async fn conflict(agent: &AgentState, container: &Container) -> Optio
     if bound.is_empty() {
         return None;
     }
-    // Compose creates a successor while its predecessor still has the ports.
+    // Compose creates a replacement container while the old one still holds the ports.
     let containers = agent.engines.local().containers().await.ok()?;
     let is_published = |port: u16| {
         containers

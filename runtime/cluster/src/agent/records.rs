@@ -1,5 +1,6 @@
-//! Which of the engine's containers are the cluster's: a file for each, written before the container is made. A label would do
-//! without files, but `docker commit` and tools that recreate containers copy labels to containers that were never placed.
+//! Tracks which containers belong to the cluster, with one file per container, written before it is created.
+//! Labels would not work: `docker commit` and tools that recreate containers copy them to non-cluster
+//! containers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,25 +15,25 @@ use tokio::sync::watch;
 use crate::error::ClusterError;
 use crate::identity::local_host::ClusterDir;
 
-/// The version of a record.
+/// Version of the record file format.
 const FORMAT_VERSION: u32 = 1;
-/// The folder, in the cluster's.
+/// Subdirectory of the cluster directory that holds the records.
 const RECORDS_DIR: &str = "containers";
 
-/// One container.
+/// On-disk record of one cluster container.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Record {
     format: u32,
-    /// That of the place that it was made for.
+    /// Generation of the placement that the container was created for.
     pub(crate) generation: u64,
-    /// No other host can have it, so that it starts after a reboot without the cluster's word.
+    /// The container is pinned to this host, so it starts after a reboot without the cluster's confirmation.
     pub(crate) is_bound: bool,
-    /// A container that starts after an outage names it, so it starts too.
+    /// A container that restarts after an outage depends on this one, so this one restarts too.
     #[serde(default)]
     pub(crate) is_dependency: bool,
-    /// It is written to the store again after a restored backup.
+    /// The create request, written back to the store after a backup restore.
     pub(crate) request: Arc<Request>,
-    /// So are the files that Compose has copied in.
+    /// Files that Compose copied into the container, also written back after a restore.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) uploads: Arc<Vec<Upload>>,
     /// See [`berth_scheduler::Instance::staged`].
@@ -48,7 +49,7 @@ pub(crate) struct Records {
     host: String,
     dir: ClusterDir,
     all: Mutex<BTreeMap<String, Record>>,
-    /// Containers that the engine is about to start after its own start.
+    /// Containers waiting to be restarted after engine startup.
     starting: Mutex<BTreeSet<String>>,
     fences: watch::Sender<Arc<Fences>>,
 }
@@ -95,7 +96,7 @@ impl Records {
         self.all().keys().cloned().collect()
     }
 
-    /// Those that must never run twice.
+    /// IDs of the at-most-once containers.
     pub(crate) fn at_most_once_ids(&self) -> BTreeSet<String> {
         let all = self.all();
         let singles = all.iter().filter(|(_, record)| record.request.is_single());
@@ -106,7 +107,7 @@ impl Records {
         self.all().get(id).cloned()
     }
 
-    /// Notes a container that is about to be made.
+    /// Records a container that is about to be created.
     pub(super) async fn add(
         &self,
         id: &str,
@@ -133,7 +134,7 @@ impl Records {
         self.save(id, record).await
     }
 
-    /// The planned move that a container was created for has taken effect.
+    /// Clears the `staged` flag once the container's planned move has taken effect.
     pub(super) async fn adopt(&self, id: &str) -> Result<(), ClusterError> {
         let Some(record) = self.get(id) else { return Ok(()) };
         self.save(
@@ -146,7 +147,8 @@ impl Records {
         .await
     }
 
-    /// A planned move is about to stop a container. A host whose disk is full can be drained too.
+    /// Records that a planned move is about to stop a container. Write errors are only logged, so that a host
+    /// with a full disk can be drained.
     pub(super) async fn mark_stopped(&self, id: &str, placement: u64) {
         let record = self.all().get_mut(id).map(|record| {
             record.stopped_for = Some(placement);
@@ -155,7 +157,7 @@ impl Records {
         if let Some(record) = record
             && let Err(error) = self.save(id, record).await
         {
-            tracing::warn!(reason = %error, "the record of a container is out of date");
+            tracing::warn!(reason = %error, "cannot update the container record");
         }
     }
 
@@ -182,7 +184,7 @@ impl Records {
         done.map_err(|error| ClusterError::internal("writing a record", &error))?
     }
 
-    /// Brings the records of the containers that the state has here up to date, and returns those that have changed. That is seldom.
+    /// Updates the records of containers placed on this host and returns the IDs that changed, usually none.
     pub(super) fn update(&self, state: &State) -> Vec<String> {
         let (bound, dependencies) = (
             pinned_containers_on(state, &self.host),
@@ -211,14 +213,15 @@ impl Records {
             }
             let text = serde_json::to_string(record).unwrap_or_default();
             if let Err(error) = self.dir.write(&file_name(id), &text) {
-                tracing::warn!(reason = %error, "the record of a container is out of date");
+                tracing::warn!(reason = %error, "cannot update the container record");
             }
             changed.push(id.clone());
         }
         changed
     }
 
-    /// Whether this host's instance is not the one that a container's name means: it has moved away, has not arrived, or was removed.
+    /// Whether the local instance is not the container's current one: it has moved away, is still staged, or
+    /// was removed.
     pub(crate) fn is_superseded(&self, state: &State, id: &str) -> bool {
         let is_holder = state.containers.get(id).and_then(Container::instance_host) == Some(&self.host);
         self.get(id).is_some_and(|record| {
@@ -233,7 +236,7 @@ impl Records {
         }
     }
 
-    /// Tells the announcer on which condition it may register each container.
+    /// Publishes the transaction condition under which the announcer may register each container.
     pub(super) fn publish(&self, state: &State) {
         let of = |(id, record): (&String, &Record)| {
             let placement = self.placement(record);

@@ -1,31 +1,31 @@
-//! How a container is made on another host: from the request as it came, with what clients have changed since. Pure.
+//! Pure logic for recreating a container on another host, from its original create request plus later client changes.
 //!
-//! Building the request from `docker inspect` was the alternative; that cannot tell what the client said from what the image or the
-//! old host added.
+//! `docker inspect` output is not used, because it cannot distinguish client settings from those added by the
+//! image or the old host.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// The bodies that create networks, by their ids.
+/// Network create requests by network ID.
 type Networks = BTreeMap<String, Value>;
 
-/// What may differ from the request.
+/// Container settings that may have changed since the create request.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct ContainerChanges {
-    /// Members of `HostConfig`.
+    /// Updatable fields of `HostConfig`.
     pub(super) host_config: Value,
-    /// Apart from those, which older builds compare as a whole.
+    /// Kept outside `host_config`, which older versions compare as a whole.
     pub(super) blkio_weight: Option<Value>,
-    /// The networks that it is in, by their names.
+    /// Endpoint settings by network name.
     pub(super) endpoints: BTreeMap<String, Value>,
-    /// The same networks.
+    /// Create requests for the networks in `endpoints`.
     pub(super) networks: Networks,
-    /// The port of the host that the engine chose for a port of the container, as `32768/tcp`.
+    /// Engine-assigned host port for each container port, e.g. `32768/tcp`.
     pub(super) ports: BTreeMap<String, String>,
-    /// The aliases of the links in the default network that `rm --link` has left; none if the request has no such links.
+    /// Aliases of the default-network links that remain after `rm --link`; `None` if the request has no such links.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) links: Option<Vec<String>>,
 }
@@ -36,7 +36,7 @@ pub(super) fn alias(link: &str) -> &str {
 }
 
 impl ContainerChanges {
-    /// Brings the body of a request up to date. `requested` are the networks that it named.
+    /// Applies the changes to a create request body. `requested` holds the networks of the original request.
     pub(super) fn apply(&self, body: &mut Value, requested: &Networks, keeps_ports: bool) {
         for (name, value) in self.host_config.as_object().into_iter().flatten() {
             body["HostConfig"][name] = value.clone();
@@ -72,8 +72,8 @@ impl ContainerChanges {
         }
     }
 
-    /// Whether a container has left all its networks. It is created in the default one and leaves that too: with the mode `none`
-    /// it could never join another.
+    /// Whether the container is disconnected from all networks. It is then created on the default network and
+    /// disconnected, because in mode `none` it could never join another.
     pub(super) fn is_disconnected(&self, body: &Value) -> bool {
         self.endpoints.is_empty() && body["HostConfig"]["NetworkMode"] == "bridge"
     }
@@ -83,7 +83,7 @@ impl ContainerChanges {
         if matches!(mode, "host" | "none") || mode.starts_with("container:") {
             return;
         }
-        // The mode is the name or the id of a network. The default one has another id on each host.
+        // `NetworkMode` is a network name or ID. The default network's ID differs on each host.
         let is_default = matches!(mode, "" | "default");
         let is_id = mode.bytes().all(|digit| digit.is_ascii_hexdigit());
         let by_name = requested.values().find(|network| network["Name"] == mode);
@@ -95,13 +95,13 @@ impl ContainerChanges {
         let name = match by_name.or_else(|| by_id().map(|(_, network)| network)) {
             Some(network) => network["Name"].as_str().unwrap_or_default(),
             None if is_default || is_id && !self.endpoints.contains_key(mode) => "bridge",
-            // It was created after the container.
+            // The network was created after the container.
             None => mode,
         }
         .to_owned();
         if !self.endpoints.contains_key(&name) {
             if name != "bridge" {
-                // They belonged to that network, and would mean something else in the default one.
+                // The links belonged to the old network and would mean something else on the default network.
                 body["HostConfig"]["Links"] = Value::Null;
             }
             body["HostConfig"]["NetworkMode"] =
@@ -155,7 +155,7 @@ mod tests {
 
     #[test]
     fn network_name_takes_precedence_over_id() {
-        // The mode, the network that the container is in, and the mode and whether it keeps its links afterwards.
+        // Cases: (network mode, connected network, (expected mode, whether links are kept)).
         for (mode, joined, wanted) in [
             ("db", "back", ("back", false)),
             ("db01", "back", ("back", true)),

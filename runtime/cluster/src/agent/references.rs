@@ -1,20 +1,21 @@
-//! The containers that a request names in links, `volumes-from` and namespace modes. By the time of a move they may have been
-//! renamed or removed, and their names given to others. Pure.
+//! Pure logic for the containers referenced by links, `volumes-from` and namespace modes. Before a move they
+//! may be renamed or removed, and their names reused.
 
 use std::collections::BTreeMap;
 
 use berth_scheduler::{LocalResource, Request};
 use serde_json::{Value, json};
 
-/// Each with the value that gives a namespace of its own to a container whose donor was removed. Only a stopped one moves then.
+/// Namespace mode fields, each with the private-namespace value to use if the shared container was removed.
+/// Only stopped containers move in that case.
 const NAMESPACE_MODES: [(&str, &str); 3] = [("NetworkMode", "none"), ("PidMode", ""), ("IpcMode", "private")];
-/// The description of a pin is this and the reference, as the client wrote it.
+/// Prefix of a pin's description, followed by the container reference as the client wrote it.
 pub(crate) const PIN_PREFIX: &str = "container ";
 
-/// The id that each outdated reference meant; none if that container was removed.
+/// Maps each outdated reference to its original container ID, or to `None` if that container was removed.
 pub(super) type Replacements<'a> = BTreeMap<&'a str, Option<&'a str>>;
 
-/// Each reference of a request, with the id that it meant when the request was made.
+/// A request's container references, each with the ID that it resolved to at creation.
 pub(super) fn resolved(request: &Request) -> impl Iterator<Item = (&str, &str)> {
     request.pins.iter().filter_map(|pin| match &pin.tie {
         LocalResource::Container(id) => Some((pin.description.strip_prefix(PIN_PREFIX)?, id.as_str())),
@@ -22,7 +23,7 @@ pub(super) fn resolved(request: &Request) -> impl Iterator<Item = (&str, &str)> 
     })
 }
 
-/// The container in `NAME` or `NAME:SUFFIX`, and the suffix.
+/// Splits `NAME[:SUFFIX]` into container name and suffix.
 pub(super) fn split(entry: &str) -> (&str, Option<&str>) {
     let (name, suffix) = entry.split_once(':').unzip();
     (name.unwrap_or(entry).trim_start_matches('/'), suffix)
@@ -66,7 +67,7 @@ fn replace_links(list: Option<&mut Value>, replacements: &Replacements<'_>) {
     });
 }
 
-/// `entry` gets the id, the old name and the suffix. Returns whether an entry was dropped.
+/// Rewrites list entries with `entry(id, old_name, suffix)`. Returns whether any entry was dropped.
 fn replace_entries(
     list: Option<&mut Value>,
     replacements: &Replacements<'_>,

@@ -1,4 +1,4 @@
-//! Holds back the containers that the engine wants to start after its own start: they may have moved meanwhile.
+//! Delays container restarts at engine startup, because the containers may have moved to another host in the meantime.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,10 +10,10 @@ use super::AgentState;
 use super::records::Record;
 use crate::identity::local_host::ClusterDir;
 
-/// The ids of the containers that an outage has ended and that have not started since, one on each line.
+/// File listing the IDs of containers stopped by an outage and not restarted since, one per line.
 const INTERRUPTED_FILE: &str = "interrupted";
 
-/// That file, which outlasts a second outage during the wait for the cluster.
+/// Containers stopped by an outage. Persisted to survive a second outage while waiting for the cluster.
 #[derive(Debug)]
 pub(super) struct InterruptedContainers {
     dir: ClusterDir,
@@ -46,7 +46,7 @@ impl InterruptedContainers {
             INTERRUPTED_FILE,
             &ids.iter().map(|id| format!("{id}\n")).collect::<String>(),
         ) {
-            tracing::warn!(reason = %error, "only the restart policy decides which containers start again");
+            tracing::warn!(reason = %error, "cannot save interrupted containers; only restart policies will apply");
         }
     }
 
@@ -59,7 +59,7 @@ impl InterruptedContainers {
 }
 
 impl AgentState {
-    /// The engine is about to stop its containers.
+    /// Records the running containers before the engine stops them at shutdown.
     pub(crate) async fn record_shutdown(&self) {
         let containers = self.engines.local().containers().await.unwrap_or_default();
         let running = containers
@@ -68,7 +68,8 @@ impl AgentState {
         self.interrupted.save(running.map(|entry| entry.id));
     }
 
-    /// A container that would have failed over starts here again, if its host was back first. So does one that its deadline ended.
+    /// Whether to restart a container here: it would have failed over but its host came back first, or it was
+    /// killed at its fencing deadline.
     pub(crate) fn should_resume(&self, id: &str, was_interrupted: bool, has_policy: bool) -> bool {
         let Some(Record {
             request,
@@ -90,7 +91,8 @@ impl AgentState {
         self.interrupted.ids().contains(id)
     }
 
-    /// None lets the container start at once. Otherwise the result says whether it still belongs to this host.
+    /// Returns `None` if the container may start immediately, or a future that resolves to whether it still
+    /// belongs to this host.
     pub(crate) fn delay_start(
         self: &Arc<Self>,
         id: &str,
@@ -102,7 +104,7 @@ impl AgentState {
         (!record.is_bound || record.request.is_single()).then_some(async move {
             tracing::info!(
                 container = id,
-                "the container starts when the cluster has said that it has not moved"
+                "delaying container start until the cluster confirms that it has not moved"
             );
             let mut fences = agent.records.fences();
             let allowed = async {
@@ -115,14 +117,14 @@ impl AgentState {
                 }
             };
             tokio::select! {
-                // The original runs it.
+                // On a cloned host, leave the container to the original host.
                 () = allowed => !agent.identity.is_duplicate(),
                 _ = fences.wait_for(|fences| !fences.contains_key(&id)) => false,
             }
         })
     }
 
-    /// Whether a placed container may be stopped only because it moves, or waits for its start.
+    /// Whether a cluster container might be stopped only temporarily, because it is moving or waiting to start.
     pub(crate) fn is_needed(&self, id: &str) -> bool {
         let view = self.store.snapshot();
         let placed = view.containers.get(id);
@@ -130,8 +132,8 @@ impl AgentState {
         self.records.get(id).is_some() && (is_underway || !view.is_synced || self.records.is_starting(id))
     }
 
-    /// Whether a move has begun to stop a container, and was not aborted. The record is marked before the stop, so no start can
-    /// follow that.
+    /// Whether a move that is still active has started stopping the container. The record is marked before
+    /// the stop, so no start can race with it.
     pub(crate) fn is_leaving(&self, id: &str) -> bool {
         let stopped_for = self.records.get(id).and_then(|record| record.stopped_for);
         let view = self.store.snapshot();
@@ -141,7 +143,7 @@ impl AgentState {
         })
     }
 
-    /// The engine has started that container, or will not.
+    /// Called once the engine has started a delayed container or decided not to.
     pub(crate) fn finish_delayed_start(&self, id: &str) {
         self.interrupted.remove(id);
         if self.records.starting().remove(id) {

@@ -1,4 +1,4 @@
-//! What the agent reports of a container, from what its engine says. Pure.
+//! Pure functions that build a container's status report from inspect output.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::documents::{is_anonymous, networks_of, pick, ports_of, resources};
 use super::recreate::{ContainerChanges, alias};
 
-/// What `docker update` changes.
+/// `HostConfig` fields that `docker update` can change.
 const UPDATABLE_FIELDS: [&str; 11] = [
     "RestartPolicy",
     "Memory",
@@ -25,7 +25,7 @@ const UPDATABLE_FIELDS: [&str; 11] = [
     "PidsLimit",
 ];
 
-/// `networks` has the bodies that create the container's networks, by their ids.
+/// Builds a container's status. `networks` holds the create requests of its networks, by ID.
 pub(super) fn status_of(
     inspected: &ContainerInspect,
     request: &Request,
@@ -112,7 +112,8 @@ fn health(inspected: &ContainerInspect) -> Health {
     }
 }
 
-/// Whether a report has everything that `docker update`, `rm --link`, `network connect` and `disconnect` have changed of a container.
+/// Whether the reported status includes all changes from `docker update`, `rm --link`, `network connect` and
+/// `network disconnect`.
 pub(crate) fn is_reported(inspected: &ContainerInspect, observed: &ContainerStatus) -> bool {
     let aliases = inspected
         .host_config
@@ -133,7 +134,8 @@ pub(crate) fn is_reported(inspected: &ContainerInspect, observed: &ContainerStat
             .is_some_and(|endpoints| endpoints.keys().eq(inspected.network_settings.networks.keys()))
 }
 
-/// A named volume or a path of the host that a container has mounted. It may have inherited it from one that is gone by now.
+/// The first named volume or bind mount of a container, possibly inherited from a container that has since
+/// been removed.
 fn mounted_data(inspected: &ContainerInspect) -> Option<String> {
     inspected
         .mounts
@@ -145,7 +147,7 @@ fn mounted_data(inspected: &ContainerInspect) -> Option<String> {
         })
 }
 
-/// What the container wants of each network, without what it was given there.
+/// The container's requested endpoint settings per network, without engine-assigned values.
 fn endpoints(inspected: &ContainerInspect) -> BTreeMap<String, Value> {
     let networks = inspected
         .network_settings
@@ -154,7 +156,7 @@ fn endpoints(inspected: &ContainerInspect) -> BTreeMap<String, Value> {
         .map(|(name, endpoint)| {
             let mut endpoint = endpoint.clone();
             if let Some(aliases) = &mut endpoint.aliases {
-                // The engine adds the short id to those that were asked for.
+                // The engine adds the short ID to the requested aliases.
                 aliases.retain(|alias| Some(alias.as_str()) != inspected.id.get(..12));
             }
             (

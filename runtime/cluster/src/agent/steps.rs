@@ -1,4 +1,4 @@
-//! What the agent has its engine do.
+//! The engine operations behind the agent's steps.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ pub(super) async fn fetch(agent: &AgentState, container: &Container) -> Result<(
     images::fetch(agent, &request_of(container)?.image, container).await
 }
 
-/// Creates the container with all that it needs here; returns the engine's warnings.
+/// Creates the container along with its image, networks and volumes. Returns the engine's warnings.
 pub(super) async fn create(
     agent: &AgentState,
     id: &str,
@@ -32,7 +32,7 @@ pub(super) async fn create(
 ) -> Result<Vec<String>, ClusterError> {
     let request = request_of(container)?;
     if agent.records.get(id).is_none() && agent.engines.local().container(id).await?.is_some() {
-        // It stayed here when this host left the cluster earlier, and is not the agent's to replace.
+        // This container is left over from before the host left the cluster, so the agent must not replace it.
         return Err(ClusterError::unavailable(format!(
             "{} has a container of its own with this id",
             agent.identity.name()
@@ -46,7 +46,7 @@ pub(super) async fn create(
     let (mut networks, mut is_disconnected) = (request.networks.clone(), false);
     if let Some(observed) = container.observed() {
         let changes: ContainerChanges = from_value(&observed.changes)
-            .map_err(|error| ClusterError::internal("reading what was changed of the container", &error))?;
+            .map_err(|error| ClusterError::internal("reading the container's changes", &error))?;
         changes.apply(
             &mut body,
             &request.networks,
@@ -124,7 +124,7 @@ async fn undo_create(
         if is_awaited(volume) {
             continue;
         }
-        // It would be a twin of the one that it was copied from. The engine keeps one that a container has taken meanwhile.
+        // Remove the volume so that it does not duplicate the original. The engine refuses if a container now uses it.
         drop(agent.engines.local().remove_volume(volume).await);
     }
     Ok(())
@@ -144,7 +144,7 @@ async fn copy_uploads(agent: &AgentState, id: &str, container: &Container) -> Re
     Ok(())
 }
 
-/// The references of a moved container that no longer lead to the containers that they meant.
+/// Finds the references of a moved container that no longer resolve to their original targets.
 async fn outdated_references<'a>(
     agent: &AgentState,
     request: &'a Request,
@@ -160,8 +160,8 @@ async fn outdated_references<'a>(
     Ok(replacements)
 }
 
-/// Has a host make a network under the id that it has elsewhere: with the same addresses, or with others where those are taken,
-/// unless it `keeps_subnet`.
+/// Creates a network on host `on` with the ID that it has elsewhere. If its subnet is taken, uses another
+/// unless `keeps_subnet` is set.
 pub(crate) async fn ensure_network(
     agent: &AgentState,
     on: &str,
@@ -173,7 +173,7 @@ pub(crate) async fn ensure_network(
     if engine.network(id).await?.is_some() || engine.create_network(id, body).await.is_ok() {
         return Ok(());
     }
-    // `compose down` leaves a project's network on a host that is off.
+    // `compose down` cannot remove a project's network from a host that is offline.
     let project = &body["Labels"][COMPOSE_PROJECT];
     if let Some(old) = engine.network(body["Name"].as_str().unwrap_or_default()).await?
         && project.is_string()
@@ -190,7 +190,7 @@ pub(crate) async fn ensure_network(
     if !keeps_subnet {
         body["IPAM"] = Value::Null;
     }
-    // Another host may not have what stands in the way here.
+    // Report as unavailable: another host may not have this conflict.
     engine
         .create_network(id, &body)
         .await
@@ -201,12 +201,12 @@ pub(super) async fn start(agent: &AgentState, id: &str, container: &Container) -
     agent.engines.local().start(id).await?;
     tracing::info!(
         container = container.name(),
-        "a container of another host runs here now"
+        "started a container moved from another host"
     );
     Ok(())
 }
 
-/// Stops the old instance of a planned move, also one that waits for its start after a reboot.
+/// Stops the old instance in a planned move, even if it is still waiting to restart after a reboot.
 pub(super) async fn stop(agent: &AgentState, id: &str) -> Result<(), ClusterError> {
     agent.engines.local().stop(id).await?;
     agent.fencing.release(id);
@@ -214,8 +214,8 @@ pub(super) async fn stop(agent: &AgentState, id: &str) -> Result<(), ClusterErro
     Ok(())
 }
 
-/// Stops and removes a container, with the networks that it leaves empty. Its anonymous volumes stay, unless a client has asked
-/// otherwise, or it was created for a planned move that is being aborted and no process can have written to them.
+/// Stops and removes a container and the networks that it leaves empty. Keeps anonymous volumes unless the
+/// client asked to remove them, or they belong to an aborted move and cannot have been written to.
 pub(crate) async fn remove(agent: &AgentState, id: &str) -> Result<(), ClusterError> {
     let engine = agent.engines.local();
     if let Some(inspected) = engine.container(id).await? {
@@ -232,7 +232,7 @@ pub(crate) async fn remove(agent: &AgentState, id: &str) -> Result<(), ClusterEr
                 .is_some_and(|entry| host(entry) != Some(own))
         };
         let is_aborted = is_staged && is_elsewhere(Container::instance_host);
-        // A project that was taken down meanwhile could not remove its networks here.
+        // A `compose down` in the meantime could not remove the project's networks from this host.
         let is_down =
             !view.containers.contains_key(id) && inspected.config.labels.contains_key(COMPOSE_PROJECT);
         let eviction = view
@@ -277,11 +277,11 @@ fn shares_volumes(state: &State, id: &str) -> bool {
     })
 }
 
-/// Removes a network that has gone to another host, unless a container here names it.
+/// Removes a network that moved to another host, unless a local container refers to it.
 pub(crate) async fn remove_if_unused(agent: &AgentState, network: &str) {
     let (_lock, engine) = (agent.network_lock.lock().await, agent.engines.local());
     if engine.is_unused("network", network).await == Ok(true) {
-        // The engine keeps one that a container has joined meanwhile.
+        // The engine refuses if a container has joined the network in the meantime.
         drop(engine.remove_network(network).await);
     }
 }

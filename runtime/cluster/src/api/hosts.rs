@@ -1,4 +1,4 @@
-//! The hosts as `berth hosts` and `docker node ls` show them, also while this host has no contact with a majority of the store.
+//! Host listings for `berth hosts` and `docker node ls`, which also work without a quorum.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,15 +15,15 @@ use crate::error::ClusterError;
 use crate::state::view::{View, host_port};
 use crate::transport::tls::{PeerService, is_host};
 
-/// The view is stale when two renewals of the host's lease are missing.
+/// The local view is stale after two missed lease renewals.
 const STALE_AFTER: Duration = Duration::from_secs(2 * LEASE_HEARTBEAT_INTERVAL.as_secs() + 1);
-/// Longest wait for what the local member knows.
+/// Timeout for a non-quorum read from the local member.
 const LOCAL_READ_TIMEOUT: Duration = Duration::from_secs(1);
-/// Longest wait for the list of voters, which a response can do without.
+/// Timeout for fetching the voter list, which is optional in the response.
 const VOTES_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl JoinedHost {
-    /// A host by its id, a prefix of that, its name, or `self`.
+    /// Finds a host by ID, ID prefix, name or `self`.
     pub(super) fn host_row(&self, reference: &str) -> Result<HostRow, ClusterError> {
         self.store.require_synced()?;
         let rows = self.store.snapshot().rows(&self.identity.id);
@@ -42,11 +42,11 @@ impl JoinedHost {
             .ok_or_else(|| ClusterError::NotFound(format!("node {reference} not found")))
     }
 
-    /// All hosts, and whether their members vote.
+    /// Lists all hosts and whether each is a Raft voter.
     pub(super) async fn rows_with_votes(&self) -> Vec<HostRow> {
         let mut rows = self.host_rows().await;
         if rows.iter().any(|row| row.is_own && row.silent.is_none()) {
-            // A member that catches up passes through earlier memberships. A quorum read returns after those.
+            // A member that is catching up replays old memberships. A quorum read waits until it is current.
             let quorum = GetOptions {
                 quorum: true,
                 ..GetOptions::default()
@@ -58,14 +58,14 @@ impl JoinedHost {
         for row in &mut rows {
             let member = members.iter().find(|known| known.member.name == row.host.name);
             row.has_vote = member.map(|member| !member.is_learner);
-            // A host that was interrupted in `leave` has not corrected its document.
+            // A host interrupted during `leave` has not updated its host record.
             row.host.is_member &= row.silent.is_none() || members.is_empty() || member.is_some();
         }
         rows
     }
 
-    /// All hosts, in the order of their names. Leases do not expire without a majority, so the others are called directly then;
-    /// this host is silent itself, since it cannot renew its lease.
+    /// Lists all hosts by name. Without a quorum leases do not expire, so other hosts are probed directly,
+    /// and this host is shown as down because it cannot renew its lease.
     pub(super) async fn host_rows(&self) -> Vec<HostRow> {
         self.store.until_synced().await;
         let (view, age) = (self.store.snapshot(), self.heartbeat.renewed.borrow().elapsed());

@@ -1,4 +1,4 @@
-//! The records of `berth machine`, in the cluster's store: any host knows how each machine was set up.
+//! `berth machine` records, kept in the store so that every host knows how each machine was provisioned.
 
 use axum::body::Bytes;
 use axum::extract::Path;
@@ -23,7 +23,7 @@ fn key(name: &str) -> Result<String, ClusterError> {
             .all(|ch| ch.is_ascii_alphanumeric() || "-.".contains(ch));
     is_name
         .then(|| keys::of("machines", name))
-        .ok_or_else(|| ClusterError::bad_request(format!("{name:?} is no name of a machine")))
+        .ok_or_else(|| ClusterError::bad_request(format!("{name:?} is not a valid machine name")))
 }
 
 pub(super) async fn list(InCluster(joined): InCluster) -> ApiResult {
@@ -39,7 +39,8 @@ pub(super) async fn remove(InCluster(joined): InCluster, Path(name): Path<String
 }
 
 impl ClusterStore {
-    /// All of them, by their names. Without a majority this host's last copy counts: that is when people need a shell most.
+    /// Lists all machines. Without a quorum it falls back to a local read, because that is when operators
+    /// most need a shell.
     async fn machines(&self) -> Result<Vec<Machine>, ClusterError> {
         let directory = format!("{DIRECTORY}/machines");
         let options = |quorum| GetOptions {

@@ -1,4 +1,4 @@
-//! The filters of `docker node ls`. Pure.
+//! Filters for `docker node ls`.
 
 use std::collections::BTreeMap;
 

@@ -86,7 +86,7 @@ pub(super) struct UpdateQuery {
     version: Option<u64>,
 }
 
-/// `docker node update`, whose request has all labels.
+/// Handles `docker node update`, which sends the full label set.
 pub(super) async fn update(
     InCluster(joined): InCluster,
     Path(host): Path<String>,
@@ -100,15 +100,16 @@ pub(super) async fn update(
         ));
     }
     let availability: Availability = serde_json::from_value(spec["Availability"].clone())
-        .map_err(|_| ClusterError::bad_request("the availability is active, pause or drain"))?;
+        .map_err(|_| ClusterError::bad_request("availability must be active, pause or drain"))?;
     let labels = serde_json::from_value::<Option<_>>(spec["Labels"].clone())
-        .map_err(|_| ClusterError::bad_request("labels have names and values that are strings"))?;
+        .map_err(|_| ClusterError::bad_request("label names and values must be strings"))?;
     let wanted = HostSettings {
         availability,
         labels: labels.unwrap_or_default(),
     };
     let apply = |settings: &mut HostSettings| {
-        // Every request has both. One that changes nothing must not move containers, so only `berth drain` repeats a drain.
+        // Every request includes both labels and availability. A no-op update must not move containers, so
+        // only `berth drain` can repeat a drain.
         std::mem::replace(settings, wanted.clone()).availability != wanted.availability
     };
     let version = query.version.filter(|version| *version > UNVERSIONED);
@@ -118,7 +119,7 @@ pub(super) async fn update(
 /// A host as `docker node` shows it.
 fn node(row: &HostRow, view: &View) -> Value {
     let host = &row.host;
-    // From the same view as their version.
+    // Read the settings and their version from the same view.
     let settings = view
         .settings
         .get(&host.id)
@@ -127,7 +128,7 @@ fn node(row: &HostRow, view: &View) -> Value {
         .facts
         .get("architecture")
         .map_or(std::env::consts::ARCH, String::as_str);
-    // Hosts report Go's names, and Swarm shows the kernel's.
+    // Hosts report `GOARCH` names, while Swarm shows `uname` names.
     let architecture = architecture
         .replace("amd64", "x86_64")
         .replace("arm64", "aarch64");

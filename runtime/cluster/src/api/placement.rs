@@ -1,4 +1,4 @@
-//! Steering placement: the labels and availability of hosts, the strategy, reasons and moves.
+//! Placement API: host labels and availability, the scheduling strategy, placement explanations and moves.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,21 +22,21 @@ use crate::state::view::View;
 
 /// How long a rebalance waits for a connection to a host.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
-/// Longest wait for a quorum read that a response can do without.
+/// Timeout for a best-effort quorum read.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
-/// Tries to change a host's settings while others do the same.
+/// Maximum compare-and-swap attempts when updating a host's settings.
 const MAX_UPDATE_ATTEMPTS: usize = 5;
-/// Bytes of all labels that operators give a host; every host keeps them in memory.
+/// Maximum total size of a host's operator-set labels. Every host keeps them in memory.
 const MAX_LABEL_BYTES: usize = 64 << 10;
 
 fn rejected() -> ClusterError {
     ClusterError::unavailable("the cluster's store has rejected the change: repeat the command")
 }
 
-/// Whether a constraint can name a label.
+/// Checks that a label name can be used in a placement constraint.
 ///
 /// # Errors
-/// When it cannot.
+/// Fails if the name is invalid or reserved.
 pub fn check_label(name: &str) -> Result<(), ClusterError> {
     let rule = berth_scheduler::Rule::parse(&format!("{name}==x"));
     if rule.is_ok_and(|rule| rule.key() == name) && !name.eq_ignore_ascii_case("node") {
@@ -47,7 +47,7 @@ pub fn check_label(name: &str) -> Result<(), ClusterError> {
     )))
 }
 
-/// The version that older builds report for every host. An update that names it has no condition.
+/// The node version that older releases report for every host. An update with this version is unconditional.
 pub(super) const UNVERSIONED: u64 = 1;
 
 /// `Version.Index` of a node in Docker's API.
@@ -56,7 +56,7 @@ pub(super) fn settings_version(view: &View, host: &str) -> u64 {
 }
 
 impl ClusterStore {
-    /// Waits briefly until the view has the settings of a host as a majority has them.
+    /// Waits briefly for the local view to catch up with a quorum read of the host's settings.
     pub(super) async fn catch_up_on_settings(&self, host: &str) {
         let quorum = GetOptions {
             quorum: true,
@@ -74,8 +74,8 @@ impl ClusterStore {
         }
     }
 
-    /// Changes the labels or the availability of a host, if they still have `version`. `change` returns
-    /// whether the client has asked for the availability.
+    /// Updates a host's labels or availability if its settings are still at `version`. `change` returns
+    /// whether the client explicitly set the availability.
     pub(super) async fn change_settings(
         &self,
         host: &str,
@@ -110,7 +110,7 @@ impl ClusterStore {
             let value = serde_json::to_string(&settings).unwrap_or_default();
             if value.len() > MAX_LABEL_BYTES {
                 return Err(ClusterError::bad_request(format!(
-                    "the labels of a host may have {MAX_LABEL_BYTES} bytes"
+                    "host labels exceed the limit of {MAX_LABEL_BYTES} bytes"
                 )));
             }
             let write = Write::Set(SetWrite {
@@ -133,7 +133,7 @@ impl ClusterStore {
         Err(rejected())
     }
 
-    /// The view, once it has been read from a majority.
+    /// Returns the cluster view once it has been loaded with a quorum read.
     async fn synced(&self) -> Result<Arc<View>, ClusterError> {
         self.until_synced().await;
         self.require_synced()?;
@@ -151,7 +151,7 @@ pub(super) async fn set_strategy(InCluster(joined): InCluster, body: Bytes) -> A
     respond(&written.map(drop).map_err(|error| write_error(&error))?)
 }
 
-/// All containers of the cluster; or that of a name or an id, and else the last rejection of that name.
+/// Explains the placement of all containers, or of one by name or ID, falling back to the last rejection for that name.
 pub(super) async fn list(State(cluster): State<Arc<Cluster>>, name: Option<Path<String>>) -> ApiResult {
     let Some(joined) = cluster.joined() else {
         return respond(&json!([]));
@@ -176,7 +176,7 @@ pub(super) async fn list(State(cluster): State<Arc<Cluster>>, name: Option<Path<
     respond(&rows)
 }
 
-/// True also if the votes are not known.
+/// Whether the store keeps its quorum without host `lost`. Also true if the voters are unknown.
 fn has_majority_without(hosts: &[HostRow], lost: &str) -> bool {
     let voters = || hosts.iter().filter(|row| row.has_vote == Some(true));
     let left = voters()
@@ -185,7 +185,8 @@ fn has_majority_without(hosts: &[HostRow], lost: &str) -> bool {
     voters().count() == 0 || 2 * left > voters().count()
 }
 
-/// Leaves out the hosts that this one cannot connect to. Hosts report that only of those that they have tried.
+/// Plans a rebalance, excluding unreachable hosts. All are probed, because hosts report only the peers that
+/// they have tried to reach.
 pub(super) async fn plan_moves(InCluster(joined): InCluster) -> ApiResult {
     let mut state = joined.store.synced().await?.state.clone();
     let mut probes = JoinSet::new();

@@ -30,7 +30,7 @@ pub(super) async fn join(State(cluster): State<Arc<Cluster>>, body: Bytes) -> Ap
     response
 }
 
-/// Applies `--availability` to a host that has just entered its cluster.
+/// Applies `--availability` to a host that has just joined.
 async fn set_availability(cluster: &Cluster, request: &Value) -> Result<(), ClusterError> {
     let wanted = Availability::deserialize(&request["Availability"]).unwrap_or_default();
     let Some(joined) = cluster.joined().filter(|_| wanted != Availability::Active) else {
@@ -57,7 +57,7 @@ pub(super) async fn inspect(State(cluster): State<Arc<Cluster>>, _: InCluster) -
         "ID": "berth", "Version": { "Index": 1 }, "CreatedAt": "0001-01-01T00:00:00Z", "UpdatedAt": "0001-01-01T00:00:00Z",
         "Spec": { "Name": "default", "Labels": {}, "Orchestration": {}, "Raft": {}, "Dispatcher": {}, "CAConfig": {},
             "TaskDefaults": {}, "EncryptionConfig": { "AutoLockManagers": false } },
-        // There is one kind of host.
+        // Berth does not distinguish workers from managers.
         "JoinTokens": { "Worker": token, "Manager": token },
     }))
 }
@@ -69,7 +69,7 @@ pub(super) struct UpdateQuery {
     rotate_manager_token: Flag,
 }
 
-/// Of a Swarm's settings only the request for another token has an effect.
+/// Handles a swarm update. Only join token rotation has an effect.
 pub(super) async fn update(
     State(cluster): State<Arc<Cluster>>,
     _: InCluster,
@@ -89,11 +89,11 @@ pub(super) async fn ca_problem(InCluster(joined): InCluster) -> ApiResult {
     respond(&joined.ca_problem().await)
 }
 
-/// Services, tasks, secrets and configs.
+/// Handles the unsupported Swarm routes: services, tasks, secrets and configs.
 pub(super) async fn unsupported(_: InCluster, method: Method, uri: Uri) -> ClusterError {
     let segments: Vec<_> = uri.path().split('/').skip(1).collect();
     match segments[..] {
-        // `docker inspect NAME` tries each kind, and gives up at any other error than this one.
+        // `docker inspect NAME` tries each object type and aborts on any error other than 404.
         [kind, name] if method == Method::GET => {
             let name = percent_encoding::percent_decode_str(name).decode_utf8_lossy();
             ClusterError::NotFound(format!("{} {name} not found", kind.trim_end_matches('s')))

@@ -1,4 +1,4 @@
-//! The routes below `/berth/hosts` at the keys port: what the page shows of the hosts, and the health of their members.
+//! Routes under `/berth/hosts` on the store's client port: host data for the web UI, and member health.
 
 use std::time::Duration;
 
@@ -16,16 +16,16 @@ use crate::transport::tls::{PeerService, is_host};
 const JSON: &str = "application/json";
 const TEXT: &str = "text/plain; charset=utf-8";
 
-/// Lines of a log that are shown.
+/// Number of log lines shown.
 const LOG_TAIL_LINES: u32 = 500;
-/// Longest wait for them.
+/// Timeout for fetching container logs.
 const LOGS_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longest wait for the health of a member, which takes up to a second to check itself.
+/// Timeout for a member's health check, which itself takes up to a second.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Cluster {
-    /// All hosts with their containers for an empty path, the log of a container for `HOST/logs/CONTAINER`, and what a
-    /// host's member says at `/health` for `NAME/health`, or `unknown`.
+    /// Serves web UI data. An empty path lists hosts and containers, `HOST/logs/CONTAINER` returns a
+    /// container's log, and `NAME/health` returns that member's `/health` result or `unknown`.
     pub async fn web_ui_data(&self, path: &str, may_see_secrets: bool) -> Option<(&'static str, Vec<u8>)> {
         let joined = self.joined()?;
         let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
@@ -34,7 +34,7 @@ impl Cluster {
                 let view = joined.store.snapshot();
                 let rows = view.rows(&joined.identity.id).into_iter().map(|row| {
                     let containers = view.remaining_on(&row.host.id);
-                    // Commands and labels may have secrets.
+                    // Omit commands and labels, which may contain secrets.
                     let list = containers.map(|entry| {
                         json!({ "id": entry.id, "names": entry.names, "image": entry.image, "state": entry.state,
                             "created": entry.created, "ports": entry.ports })
@@ -59,7 +59,7 @@ impl Cluster {
                 let health = timeout(HEALTH_TIMEOUT, is_healthy(&joined, name)).await;
                 let health = match health {
                     Ok(Some(health)) => health.to_string(),
-                    // The client asks the local member then.
+                    // The client then falls back to the local member.
                     _ if name == joined.identity.name() || !joined.store.snapshot().is_synced => return None,
                     _ => "unknown".to_owned(),
                 };
@@ -70,7 +70,8 @@ impl Cluster {
     }
 }
 
-/// Whether the member on a host is healthy; none if it does not respond. Its own client port is on loopback.
+/// Checks a host's store member via the peer port, since its client port is loopback-only. Returns `None` if
+/// it does not respond.
 async fn is_healthy(joined: &JoinedHost, name: &str) -> Option<bool> {
     let view = joined.store.snapshot();
     let host = view.hosts.values().find(|host| host.name == name)?;
@@ -87,7 +88,7 @@ async fn is_healthy(joined: &JoinedHost, name: &str) -> Option<bool> {
     Some(response.status.is_success())
 }
 
-/// A log without the frames that tell its two streams apart; that of a terminal has none.
+/// Strips Docker's stdout/stderr multiplexing frames from a log. TTY logs have none.
 fn demultiplex_log(bytes: &[u8]) -> Vec<u8> {
     let mut decoder = FrameDecoder::default();
     decoder.push(bytes);

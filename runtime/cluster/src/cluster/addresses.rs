@@ -1,4 +1,4 @@
-//! Where a host listens, and where the others reach it.
+//! Resolves a host's listen and advertise addresses.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
@@ -9,9 +9,9 @@ use tokio::net::lookup_host;
 use crate::error::ClusterError;
 use crate::membership::join::{DEFAULT_CLUSTER_PORT, source_address_for};
 
-/// Interfaces that lead to containers, and to no other host.
+/// Name prefixes of loopback and container interfaces, which other hosts cannot reach.
 const INTERNAL_INTERFACE_PREFIXES: [&str; 6] = ["lo", "berth", "docker", "br-", "veth", "virbr"];
-/// Where this host listens and is reached.
+/// A host's listen address, and its advertised address and port.
 pub(super) struct Addresses {
     pub(super) listen: SocketAddr,
     pub(super) address: String,
@@ -40,8 +40,8 @@ pub(super) async fn first_address(endpoints: &[String]) -> Option<SocketAddr> {
     None
 }
 
-/// The listen address and the advertised one. The latter is checked by a call from another host, not against the interfaces:
-/// behind an address translation none has it.
+/// Resolves the listen and advertise addresses. The latter is verified by a connection from another host, not
+/// against local interfaces, because it may be behind NAT.
 pub(super) async fn resolve(
     listen: &str,
     advertise: &str,
@@ -68,7 +68,7 @@ pub(super) async fn resolve(
     };
     let (host, port) = split(listen, DEFAULT_CLUSTER_PORT);
     let address = match host.as_str() {
-        // What docker's client sends when nothing was said.
+        // The Docker CLI's default.
         "" | "0.0.0.0" | "::" => bind_ip,
         name => of_interface(name).or_else(|| name.parse().ok()).ok_or_else(|| {
             ClusterError::bad_request(format!(
@@ -110,20 +110,21 @@ fn interfaces() -> Vec<(String, IpAddr)> {
     found.collect()
 }
 
-/// Whether an interface of this host has an address. A bind does not tell: with `ip_nonlocal_bind` it succeeds for any.
+/// Whether a local interface has this address. A test bind would not work: with `ip_nonlocal_bind` it always succeeds.
 pub(super) fn is_local_address(address: &str) -> bool {
     address
         .parse::<IpAddr>()
         .is_ok_and(|address| address.is_loopback() || interfaces().iter().any(|(_, own)| *own == address))
 }
 
-/// The address on the way to another host. Without one that on the way to everywhere, or the first that leads to no container.
+/// The source address of the route to `other`. Without `other`, that of the default route, or else the first
+/// external IPv4 address.
 pub(super) fn detect_advertise_address(
     other: Option<SocketAddr>,
     bridge: &str,
 ) -> Result<IpAddr, ClusterError> {
     if let Some(other) = other {
-        // Any other address would be a guess, and would be advertised to the other hosts.
+        // No fallback: a guessed address would be advertised to the other hosts.
         return source_address_for(other).map_err(|error| {
             ClusterError::unavailable(format!("this host has no route to {}: {error}", other.ip()))
         });

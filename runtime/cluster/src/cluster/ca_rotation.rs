@@ -1,5 +1,5 @@
-//! `berth up --new-authority`: takes all hosts through the phases of [`crate::membership::rotation`], and tells a host that has
-//! missed them what to do.
+//! CA rotation (`berth up --new-authority`): drives all hosts through the phases of
+//! [`crate::membership::rotation`], and gives recovery advice on a host that missed it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,15 +23,15 @@ use crate::state::view::{QuorumView, host_port};
 use crate::transport::http::post_json;
 use crate::transport::tls::{PeerService, is_host, is_unknown_ca};
 
-/// For how long a step is tried on one host. An election fits in, and so does the end of a lease.
+/// How long a step is retried on one host. Long enough for a leader election or a lease expiry.
 const STEP_TIMEOUT: Duration = Duration::from_secs(12);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How often a host without a lease checks whether the others have another authority.
+/// How often a host without a lease checks whether its peers use a different CA.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Cluster {
-    /// Returns the names of the hosts that were left out.
+    /// Rotates the cluster CA. Returns the names of the hosts skipped because they were down.
     pub(crate) async fn rotate_ca(&self) -> Result<Vec<String>, ClusterError> {
         let _guard = self.change_lock.lock().await;
         let joined = self.joined().ok_or_else(not_joined)?;
@@ -76,7 +76,8 @@ impl Cluster {
                 }
             }
         }
-        // Only now, since the old credentials could read it. The closed connections may have caused an election.
+        // Rotate the join token last, because the old credentials could read it. Closing connections may have
+        // triggered an election, so wait for a quorum read first.
         read_hosts(joined).await?;
         self.token(true).await?;
         let own = DeleteOptions {
@@ -107,7 +108,7 @@ async fn read_hosts(joined: &JoinedHost) -> Result<Vec<Arc<HostDocument>>, Clust
     Ok(state.hosts.values().cloned().collect())
 }
 
-/// A host that is just starting votes before it responds at its port.
+/// Checks that the rotated hosts form a quorum. A starting host can vote in Raft before its cluster port responds.
 async fn check_majority(joined: &JoinedHost, hosts: &[Arc<HostDocument>]) -> Result<(), ClusterError> {
     let members = joined.store.client.standings().await.unwrap_or_default();
     let voters = members.iter().filter(|known| !known.is_learner);
@@ -122,7 +123,8 @@ async fn check_majority(joined: &JoinedHost, hosts: &[Arc<HostDocument>]) -> Res
     ))
 }
 
-/// False for a host that is off from the beginning. One that responds with an error may be needed for the store's majority.
+/// Applies a rotation step on one host. Returns false if it was down from the start. An error response aborts
+/// the rotation, since that host may be needed for quorum.
 async fn apply_step_on(
     joined: Arc<JoinedHost>,
     host: Arc<HostDocument>,
@@ -136,7 +138,7 @@ async fn apply_step_on(
             Some(Err(error)) => error,
             None => {
                 let view = joined.store.snapshot();
-                // One whose process has ended in order may only be restarting.
+                // A host that shut down gracefully may only be restarting.
                 let is_off = view.is_lost(&host.id) || is_last && !view.is_ready(&host.id);
                 if step.phase == Phase::Trust && view.is_synced && is_off {
                     return Ok((host, false));
@@ -151,7 +153,7 @@ async fn apply_step_on(
     }
 }
 
-/// None if the host is not reached.
+/// Sends a rotation step to a host. Returns `None` if it is unreachable.
 async fn send_step(
     joined: &JoinedHost,
     host: &HostDocument,
@@ -169,7 +171,7 @@ async fn send_step(
 }
 
 impl JoinedHost {
-    /// What to do, if a member shows a certificate of an unknown authority.
+    /// Returns recovery advice if a member presents a certificate from an unknown CA.
     pub(crate) async fn ca_problem(&self) -> Option<String> {
         let own = self.identity.own();
         let call = |peer: String| {
@@ -192,7 +194,7 @@ impl JoinedHost {
     }
 }
 
-/// Logs that problem once each time that it appears.
+/// Logs a CA mismatch once each time it appears.
 pub(super) async fn watch_ca_mismatch(joined: Arc<JoinedHost>) {
     let mut logged = None;
     loop {

@@ -1,5 +1,6 @@
-//! A machine made from the disk of a host has that host's identity. The machine that responds at the host's recorded address is the
-//! host. The other one is a duplicate: it runs no member, writes nothing to the store, and `berth leave` there notifies no host.
+//! Detects machines cloned from a host's disk, which share its identity. The machine that responds at the
+//! recorded address is the original. The duplicate runs no store member, never writes to the store, and
+//! leaves without notifying other hosts.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -25,12 +26,12 @@ use crate::transport::http::post_json;
 use crate::transport::relay::{Relay, Upstreams};
 use crate::transport::tls::{CONNECT_TIMEOUT, PeerService, PeerTransport};
 
-/// The file that marks a duplicate, with the address of its original.
+/// Marker file of a cloned host. It contains the original's address.
 const DUPLICATE_MARKER_FILE: &str = "duplicate";
-/// How long a start waits for the other members to say where they know this host.
+/// Timeout at startup for looking up this host's recorded address from other members.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Whether another machine is this host. To be asked before the host's member starts.
+/// Whether another machine is running with this host's identity. Call before starting the store member.
 pub async fn is_duplicate(data_dir: &Path, own: &LocalHostConfig) -> bool {
     let dir = ClusterDir::of(data_dir);
     if let Ok(original) = dir.read(DUPLICATE_MARKER_FILE) {
@@ -40,7 +41,7 @@ pub async fn is_duplicate(data_dir: &Path, own: &LocalHostConfig) -> bool {
     let Ok(transport) = PeerTransport::open(dir.clone()) else {
         return false;
     };
-    // A copy may have become the host, at another address, while this machine was off.
+    // A clone may have taken over the identity at another address while this machine was off.
     let target = format!("/v2/keys{}", berth_scheduler::keys::of("hosts", &own.id));
     let lookup = request_members(
         &transport,
@@ -61,19 +62,20 @@ pub async fn is_duplicate(data_dir: &Path, own: &LocalHostConfig) -> bool {
     is_found
 }
 
-/// After a power cut the duplicate may start first, and would take the host over with its stale data.
+/// Persists the duplicate marker. After a power cut the clone might otherwise start first and take over with
+/// stale data.
 fn write_duplicate_marker(dir: &ClusterDir, original: &str) {
     if let Err(error) = dir.write(DUPLICATE_MARKER_FILE, original) {
         tracing::warn!(
             reason = %error,
-            "the next start has to find the original again"
+            "cannot write the duplicate marker; the next start must detect the original again"
         );
     }
     tracing::error!(original, "{DUPLICATE_HOST_MESSAGE}");
 }
 
-/// Whether another process responds at an address with the certificate of a host. `lease` tells this process from the others:
-/// behind an address translation it may reach itself.
+/// Whether another process at `address` presents host `id`'s certificate. `lease` identifies this process,
+/// which may reach itself through NAT.
 async fn responds_as(transport: &PeerTransport, (id, lease): (&str, &str), address: &str, port: u16) -> bool {
     if is_local_address(address) {
         return false;
@@ -101,7 +103,8 @@ async fn responds_as(transport: &PeerTransport, (id, lease): (&str, &str), addre
     }
 }
 
-/// A relay that only this process knows of, and a client for it: the engine must not register the original's containers again.
+/// Starts a store relay on a private port and returns a client for it, so that the engine cannot register the
+/// original host's containers again.
 pub(super) async fn private_relay(
     own: &LocalHostConfig,
     upstreams: &Arc<Upstreams>,
@@ -120,7 +123,7 @@ pub(super) async fn private_relay(
 }
 
 impl JoinedHost {
-    /// Whether another machine is this host at that address; then this one is a duplicate from now on.
+    /// Checks whether another machine has this host's identity at `address`, and if so marks this one as a duplicate.
     pub(super) async fn has_original_at(&self, address: &str) -> bool {
         let is_found = responds_as(
             &self.transport,
@@ -138,7 +141,7 @@ impl JoinedHost {
 }
 
 impl Cluster {
-    /// Turns a running host into a duplicate. It could not reach the original when it started.
+    /// Demotes a running host to a duplicate, when the original was unreachable at startup but is found later.
     pub(super) async fn become_duplicate(self: Arc<Self>, own: LocalHostConfig) {
         let _guard = self.change_lock.lock().await;
         if self.host_id().as_ref() != Some(&own.id) {

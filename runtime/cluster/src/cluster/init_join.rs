@@ -1,4 +1,4 @@
-//! `up` and `join`.
+//! Implements `berth up` and `berth join`.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -31,13 +31,12 @@ use crate::state::commit::{write_error, write_host};
 use crate::transport::tls::{PeerService, PeerTransport, fingerprint};
 use berth_scheduler::keys::of as key;
 
-/// The port of members for each other.
+/// Raft peer port of store members.
 pub(super) const PEER_PORT: u16 = 2380;
-/// How long a token lets hosts in.
+/// Lifetime of a join token.
 const JOIN_TOKEN_TTL_SECS: u64 = 86_400;
-/// How long the store may need after its start.
+/// How long to wait for the store to become ready.
 const STORE_START_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pause between two tries.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 fn already_joined() -> ClusterError {
@@ -46,7 +45,8 @@ fn already_joined() -> ClusterError {
     )
 }
 
-/// Makes the secret of the join token valid for a day from now. The write is conditional, so that it brings no revoked one back.
+/// Extends the join token's secret by a day from now. The write is conditional, so that it cannot restore a
+/// revoked secret.
 async fn renew_secret(store: &berth_sdk::EtcdClient, is_new: bool) -> Result<String, ClusterError> {
     let key = key("tokens", "join");
     let quorum = GetOptions {
@@ -87,10 +87,10 @@ async fn renew_secret(store: &berth_sdk::EtcdClient, is_new: bool) -> Result<Str
 }
 
 impl Cluster {
-    /// Makes a cluster of which this host is the first. Its containers and keys stay as they are.
+    /// Creates a cluster with this host as its first member. Existing containers and keys are kept.
     ///
     /// # Errors
-    /// When it belongs to one already, or has no address for others.
+    /// Fails if the host is already in a cluster or has no address to advertise.
     pub async fn up(&self, listen_addr: &str, advertise_addr: &str) -> Result<String, ClusterError> {
         let _guard = self.change_lock.lock().await;
         if self.joined().is_some() {
@@ -140,7 +140,8 @@ impl Cluster {
         self.store_control.advertise(self.advertised()).await
     }
 
-    /// Until now any client could write the cluster's keys, such as the join token or a container, or let their parent expire.
+    /// Deletes any existing cluster keys. Until now any client could have planted a join token or container
+    /// there, or set a TTL on the parent directory.
     async fn clear_directory(&self, own: &LocalHostConfig) -> Result<(), ClusterError> {
         self.store_control.accept_hosts_keys(own.accepted_keys(), false);
         let store = self
@@ -169,7 +170,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until this host sees itself among the hosts, with its lease: the next container may be placed here.
+    /// Waits until the local view shows this host with its lease, so that containers can be placed on it.
     async fn wait_until_ready(&self, own: &LocalHostConfig) -> bool {
         let Some(joined) = self.joined() else { return false };
         let mut view = joined.store.view.clone();
@@ -178,7 +179,7 @@ impl Cluster {
         ready.is_ok_and(|ready| ready.is_ok())
     }
 
-    /// Writes this host's document as soon as the store responds.
+    /// Writes this host's record, retrying until the store responds.
     async fn announce_host(&self) -> Result<(), ClusterError> {
         let Some(joined) = self.joined() else {
             return Ok(());
@@ -190,12 +191,17 @@ impl Cluster {
                 Err(error) if started.elapsed() < STORE_START_TIMEOUT && error.may_pass() => {
                     sleep(RETRY_INTERVAL).await
                 }
-                Err(error) => return Err(ClusterError::internal("telling the store of this host", &error)),
+                Err(error) => {
+                    return Err(ClusterError::internal(
+                        "registering this host in the store",
+                        &error,
+                    ));
+                }
             }
         }
     }
 
-    /// This host belongs to no cluster, whatever was begun. All steps are tried; the first failure is returned, and all are logged.
+    /// Reverts to a standalone host from any partial state. Tries every step, logs all failures and returns the first.
     pub(super) async fn revert_to_standalone(&self, role: StoreRole) -> Result<(), ClusterError> {
         self.stop_relay().await;
         *self.running() = None;
@@ -207,7 +213,7 @@ impl Cluster {
             self.store_control.advertise(None).await,
         ];
         for error in steps.iter().filter_map(|step| step.as_ref().err()) {
-            tracing::error!(%error, "the host could not go back to how it was");
+            tracing::error!(%error, "cannot revert to a standalone host");
         }
         steps.into_iter().collect::<Result<(), _>>().map_err(|error| {
             ClusterError::unavailable(format!(
@@ -216,10 +222,10 @@ impl Cluster {
         })
     }
 
-    /// A token for `berth join`. With `is_new` the present one is revoked.
+    /// Returns a token for `berth join`. With `is_new`, revokes the current one first.
     ///
     /// # Errors
-    /// Without a cluster, or when its store does not respond.
+    /// Fails outside a cluster, or if the store does not respond.
     pub async fn token(&self, is_new: bool) -> Result<String, ClusterError> {
         let joined = self.joined().ok_or_else(not_joined)?;
         let secret = renew_secret(&joined.store.client, is_new).await?;
@@ -240,7 +246,7 @@ impl Cluster {
     /// Joins a cluster. Everything is checked before anything changes.
     ///
     /// # Errors
-    /// What speaks against it, with the next step.
+    /// Fails if the host cannot join. The message says why and what to do next.
     pub async fn join(&self, request: &JoinRequest) -> Result<(), ClusterError> {
         let _guard = self.change_lock.lock().await;
         if self.joined().is_some() {
@@ -328,7 +334,7 @@ impl Cluster {
         ))
     }
 
-    /// The keys to copy, read when no client can write any more.
+    /// Reads the keys to copy, after cutting clients off from the local store.
     async fn final_keys(&self, request: &JoinRequest) -> Result<LocalKeys, ClusterError> {
         if !LocalKeys::must_read(request) {
             return Ok(LocalKeys::default());
@@ -339,7 +345,7 @@ impl Cluster {
         LocalKeys::select(&store, &self.settings.services, request).await
     }
 
-    /// The inner result is that of copying the host's keys. The cluster knows the host by then, so it stays joined.
+    /// Completes the join. The inner result is from copying the host's keys; if that fails, the host stays joined.
     async fn complete_join(
         &self,
         own: &LocalHostConfig,
@@ -347,7 +353,8 @@ impl Cluster {
         request: &JoinRequest,
     ) -> Result<Result<(), ClusterError>, ClusterError> {
         check_members(&PeerTransport::open(self.dir.clone())?, &own.peers).await?;
-        // The same address is about to lead to the cluster's store, where containers have other addresses.
+        // The local client address is about to serve the cluster's store, where containers are registered
+        // under different addresses.
         self.store_control.pause_registration(true).await?;
         let kept = self.final_keys(request).await?;
         self.store_control.set_role(StoreRole::Stopped).await?;
@@ -357,27 +364,27 @@ impl Cluster {
         self.announce_host().await?;
         let copied = kept.copy_to(&self.store).await;
         self.store_control.advertise(self.advertised()).await?;
-        // It is a host without a member, too; the upkeep tries again.
+        // The join succeeds even if promotion to member fails. The maintenance loop retries it.
         if self.wait_until_ready(own).await
             && let Some(joined) = self.joined()
             && let Err(error) = self.promote_if_needed(&joined).await
         {
             tracing::warn!(
                 reason = %error,
-                "the store of this host stays a gateway for now"
+                "this host stays a gateway for now"
             );
         }
         Ok(copied)
     }
 
-    /// Takes back the admission of a host that could not join after all, through the hosts that have admitted it. False
-    /// if that is not confirmed.
+    /// Undoes the admission after a failed join, via the members that admitted this host. Returns false if
+    /// that is not confirmed.
     async fn withdraw(&self, own: &LocalHostConfig, members: &[String]) -> bool {
         self.stop_agents().await;
         let Ok(transport) = PeerTransport::open(self.dir.clone()) else {
             return false;
         };
-        // Without its document the host is not let in any more, so that goes last. Its lease expires.
+        // Delete the host record last, because peers reject this host without it. The lease expires by itself.
         for kind in ["status", "hosts"] {
             let target = format!("/v2/keys{}", key(kind, &own.id));
             let deleted = request_members(
@@ -408,7 +415,7 @@ fn incomplete_copy(error: &ClusterError) -> ClusterError {
     ))
 }
 
-/// The token of a request, with the addresses to ask.
+/// Parses a join request's token and determines the addresses to contact.
 fn read_token(request: &JoinRequest) -> Result<JoinToken, ClusterError> {
     let mut token = JoinToken::parse(&request.join_token)?;
     if !request.remote_addrs.is_empty() {
@@ -432,7 +439,7 @@ fn read_token(request: &JoinRequest) -> Result<JoinToken, ClusterError> {
     Ok(token)
 }
 
-/// The host that has admitted this one may have been reached at another address than the one that it advertises.
+/// Checks that a member is reachable at its advertised address, which may differ from the one used for admission.
 async fn check_members(transport: &PeerTransport, members: &[String]) -> Result<(), ClusterError> {
     for member in members {
         if transport.dial(member, PeerService::Joining).await.is_ok() {
@@ -446,7 +453,7 @@ async fn check_members(transport: &PeerTransport, members: &[String]) -> Result<
     )))
 }
 
-/// Asks to be admitted. Meanwhile both ports of this host serve the reachability check.
+/// Requests admission while serving the reachability challenge on the cluster port and the Raft peer port.
 async fn request_admission(
     token: &JoinToken,
     applicant: &AdmissionRequest,
@@ -457,7 +464,8 @@ async fn request_admission(
     let bind_ip = bind_ip.map_err(|error| ClusterError::internal("listening", &error))?;
     let mut peers = TcpListener::bind((bind_ip, applicant.peer_port)).await.ok();
     if let Some(Ok(towards)) = other.filter(|_| peers.is_none()).map(source_address_for) {
-        // The store of this host usually listens on loopback. If it listens on all addresses, it passes the check itself.
+        // The local store usually listens on loopback only. If it listens on all addresses, it satisfies the
+        // check itself.
         peers = TcpListener::bind((towards, applicant.peer_port)).await.ok();
     }
     let peer_challenge = async {

@@ -1,4 +1,5 @@
-//! `berth leave` and `berth hosts rm`. Each step rests on a quorum read, and the steps that can be refused come first.
+//! Implements `berth leave` and `berth hosts rm`. Each step is based on a quorum read, and steps that can be
+//! rejected run first.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use crate::membership::roles::StoreRole;
 use crate::state::commit::{is_conflict, write_error};
 use crate::state::view::QuorumView;
 
-/// For how long a step is retried: long enough for an election.
+/// How long a step is retried: long enough for a leader election.
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -27,7 +28,7 @@ const MOVE_TIMEOUT: Duration = Duration::from_secs(15);
 const MAX_WRITES: usize = 100;
 
 impl Cluster {
-    /// Removes another host, which will not come back, or has to join again.
+    /// Removes another host from the cluster. It must join again to return.
     pub(crate) async fn remove_host(&self, host: &HostDocument, force: bool) -> Result<(), ClusterError> {
         let _guard = self.change_lock.lock().await;
         let joined = self.joined().ok_or_else(not_joined)?;
@@ -52,7 +53,8 @@ impl Cluster {
                 host.name
             )));
         }
-        // Its document may not say yet that it is a member. Members are known by name, which older versions could give twice.
+        // The host record may not show the membership yet. Members are identified by name, and older versions
+        // allowed duplicate names.
         let is_name_shared = state
             .hosts
             .values()
@@ -68,11 +70,10 @@ impl Cluster {
         Ok(())
     }
 
-    /// Leaves the cluster. The host has a store of its own again. Returns what the operator has to know about its containers and
-    /// its data.
+    /// Leaves the cluster and returns to a standalone store. Returns notes for the operator about containers and data.
     ///
     /// # Errors
-    /// When the other hosts cannot be notified, unless `force` is set.
+    /// Fails if the other hosts cannot be notified, unless `force` is set.
     pub async fn leave(&self, force: bool) -> Result<Vec<String>, ClusterError> {
         let _guard = self.change_lock.lock().await;
         let joined = self.joined().ok_or_else(not_joined)?;
@@ -108,13 +109,13 @@ impl Cluster {
         let containers = if joined.identity.is_duplicate() {
             "the placed containers of its original were removed here, and their volumes kept"
         } else {
-            "its containers go on"
+            "its containers keep running"
         };
         let summary = format!("this host is on its own again; {containers}");
         Ok(std::iter::once(summary).chain(notes).collect())
     }
 
-    /// Gives the host a store of its own. The last host keeps the cluster's keys.
+    /// Switches to a standalone store. The last host keeps the cluster's keys.
     async fn become_standalone(&self, joined: &JoinedHost, was_last: bool) -> Result<(), ClusterError> {
         joined.remove_foreign_containers(&joined.store.snapshot()).await?;
         let holds_member = joined.identity.own().is_member
@@ -128,7 +129,8 @@ impl Cluster {
         alone
     }
 
-    /// Removes this host from the cluster's store; true if it was the last one. With `force` a move only delays that.
+    /// Removes this host from the store and returns whether it was the last one. With `force`, a container
+    /// move in progress only delays this.
     async fn deregister(&self, joined: &Arc<JoinedHost>, force: bool) -> Result<bool, ClusterError> {
         let no_majority = |error: SdkError| {
             ClusterError::unavailable(format!(
@@ -159,7 +161,7 @@ impl Cluster {
         let is_alone = |state: &QuorumView| state.hosts.keys().all(|id| *id == own.id);
         if own.is_member && !is_alone(&state) {
             check_remaining_members(&state, &own.id)?;
-            // A forced leave continues after an error, so one here would skip handing over the vote.
+            // Skipped when forced: a forced leave ignores errors, so failing here would bypass the voter handover.
             if !force {
                 self.dir.check_space()?;
             }
@@ -172,16 +174,17 @@ impl Cluster {
         }
         let is_last = is_alone(&state);
         self.stop_agents().await;
-        // A move may have begun while the member was removed. After a partition the view may still be the older one.
+        // A move may have started during the member removal. After a partition, the view may be older than
+        // the quorum read.
         let view = joined.store.snapshot();
         let latest: &State = if view.index > state.index { &view } else { &state };
         if !force && let Err(error) = check_no_move(latest, &own.id) {
             self.restart_agents(joined);
             return Err(error);
         }
-        // While this host has its lease, no other host starts them.
+        // Remove these containers while this host still holds its lease, so that no other host starts them first.
         if let Err(error) = joined.remove_foreign_containers(latest).await {
-            tracing::warn!(reason = %error, "a container of another host is still here");
+            tracing::warn!(reason = %error, "cannot remove a container that belongs to another host");
         }
         let deleted = joined.delete_records(&state, is_last).await;
         let Err(error) = deleted else { return Ok(is_last) };
@@ -224,13 +227,14 @@ impl JoinedHost {
             };
             return self.store.client.transaction(&transaction).await.map(drop);
         }
-        // Its containers become its own: otherwise they would keep running here, and be started elsewhere too.
+        // Delete the records of local containers too. Otherwise they would keep running here and also fail
+        // over elsewhere.
         let keeps = |id: &str| self.agent.records.get(id).is_some();
         retry(|| delete_host(&self.store.client, &self.identity.id, keeps)).await
     }
 
-    /// A duplicate's containers are its original's, a staged one is still another host's, and an evicted one was replaced or
-    /// removed. Here they would run a second time.
+    /// Removes containers that would otherwise run twice: all those on a cloned host, staged ones that
+    /// another host still owns, and evicted ones.
     async fn remove_foreign_containers(&self, view: &State) -> Result<(), ClusterError> {
         for id in self.agent.records.ids() {
             let Some(record) = self.agent.records.get(&id) else {
@@ -280,7 +284,7 @@ fn check_remaining_members(state: &QuorumView, own: &str) -> Result<(), ClusterE
     )))
 }
 
-/// Repeats a step that is safe to repeat.
+/// Retries an idempotent operation until `STORE_TIMEOUT`.
 pub(super) async fn retry<T, F: Future<Output = Result<T, SdkError>>>(
     step: impl Fn() -> F,
 ) -> Result<T, SdkError> {
@@ -301,7 +305,7 @@ fn delete_tree(key: String) -> Write {
     })
 }
 
-/// Deletes the keys of a host, and the records of those of its containers that it `keeps`.
+/// Deletes a host's keys, and the store records of its containers for which `keeps` returns true.
 async fn delete_host(store: &EtcdClient, host: &str, keeps: impl Fn(&str) -> bool) -> Result<(), SdkError> {
     let state = QuorumView::read(store).await?;
     let containers = state.containers.iter();
@@ -316,7 +320,7 @@ async fn delete_host(store: &EtcdClient, host: &str, keeps: impl Fn(&str) -> boo
     });
     let mut writes: Vec<Write> = kept.map(|(id, _)| delete_tree(key("containers", id))).collect();
     writes.push(Write::set(key("removed", host), "true"));
-    // The host's document goes last: the scheduler moves the containers of a host without one.
+    // Delete the host record last: once it is gone, the scheduler moves the host's containers.
     for (kind, exists) in [
         ("leases", state.leases.contains_key(host)),
         ("status", state.status.contains_key(host)),

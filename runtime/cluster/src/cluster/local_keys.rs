@@ -1,4 +1,4 @@
-//! The keys that a host's own store has when the host joins a cluster, and their copy to the cluster's store.
+//! Copies the keys of a host's standalone store into the cluster's store when the host joins.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,41 +14,42 @@ use tokio::task::JoinSet;
 
 use crate::error::ClusterError;
 
-/// How many keys an error message names.
+/// Maximum number of keys listed in an error message.
 const MAX_KEYS_IN_ERROR: usize = 5;
-/// Keys of v3 in one response.
+/// Number of v3 keys per range response.
 const PAGE_SIZE: i64 = 32;
 const CONCURRENT_WRITES: usize = 16;
-/// etcd's error codes for a key whose place is taken: not a file, not a directory, and key exists.
+/// etcd v2 error codes for a conflicting key: not a file, not a directory, and key exists.
 const KEY_CONFLICT_CODES: [u16; 3] = [102, 104, 105];
 /// The longest time to live that the store accepts.
 const MAX_TTL_SECONDS: u64 = 9_223_372_036;
 const COPY_ERROR_CONTEXT: &str = "writing this host's keys to the cluster's store";
 
-/// A key or a directory of v2.
+/// A v2 key or directory.
 #[derive(Debug)]
 struct Entry {
     node: Node,
-    /// When it expires, by itself or with a directory above it.
+    /// When the entry expires, by its own TTL or an ancestor directory's.
     deadline: Option<Instant>,
 }
 
-/// What users have written. Engines register their containers again, and the holder of a v3 lease writes its keys again.
+/// User keys in the standalone store. Container registrations and leased v3 keys are excluded, because their
+/// owners rewrite them.
 #[derive(Debug, Default)]
 pub(super) struct LocalKeys {
     v2: BTreeMap<String, Entry>,
-    /// Directories of v2 with a time to live, parents first. The others come with their keys.
+    /// v2 directories with a TTL, parents first. Other directories are created implicitly with their keys.
     directories: Vec<Entry>,
     v3: Vec<KeyValue>,
 }
 
 impl LocalKeys {
-    /// False if the request leaves all keys behind.
+    /// False if the join request drops all local keys.
     pub(super) fn must_read(request: &JoinRequest) -> bool {
         request.keep_keys || !request.drop_keys
     }
 
-    /// The keys to copy. An error if there are some, and the request does not say what becomes of them.
+    /// Reads the keys to copy. Fails if there are any and neither `--keep-keys` nor `--drop-keys` was given.
     pub(super) async fn select(
         store: &EtcdClient,
         services: &str,
@@ -93,7 +94,7 @@ impl LocalKeys {
         )))
     }
 
-    /// Writes those that the store does not have.
+    /// Writes the keys that do not yet exist in the cluster's store.
     pub(super) async fn copy_to(self, store: &EtcdClient) -> Result<(), ClusterError> {
         let mut taken = Vec::new();
         for directory in self.directories {
@@ -114,7 +115,7 @@ impl LocalKeys {
     }
 }
 
-/// Runs several writes at a time, so that they share the store's flushes. Ends at the first error.
+/// Runs writes concurrently so that they share fsyncs. Stops at the first error.
 async fn run_concurrently<F>(mut writes: impl Iterator<Item = F>) -> Result<(), ClusterError>
 where
     F: Future<Output = Result<(), ClusterError>> + Send + 'static,
@@ -129,7 +130,8 @@ where
     }
 }
 
-/// False if the entry has expired, or its key is taken. `needs_ttl`: it does not expire with a directory of the cluster's store.
+/// Returns false if the entry has expired or its key exists. `needs_ttl` means that its expiring parent
+/// directory was not copied.
 async fn copy_v2(
     store: EtcdClient,
     Entry { node, deadline }: Entry,
@@ -139,7 +141,7 @@ async fn copy_v2(
     if remaining == Some(Duration::ZERO) {
         return Ok(false);
     }
-    // A client may refresh the directory, so below one that was copied an entry keeps its own time to live.
+    // Under a copied directory an entry keeps only its own TTL, because a client may refresh the directory.
     let own = node
         .ttl
         .filter(|_| !needs_ttl)
@@ -148,7 +150,7 @@ async fn copy_v2(
     let options = SetOptions {
         prev_exist: Some(false),
         dir: node.dir,
-        // A directory outlasts the last write below it, which would create it again without a time to live.
+        // Give a directory an extra second: a write under it after expiry would recreate it without a TTL.
         ttl: own
             .or(inherited)
             .map(|ttl| (ttl + u64::from(node.dir)).min(MAX_TTL_SECONDS)),
@@ -198,14 +200,17 @@ async fn copy_v3(store: EtcdClient, pair: KeyValue) -> Result<(), ClusterError> 
 }
 
 fn warn_key_exists(key: &str) {
-    tracing::warn!(key, "the cluster has this key already: it keeps its value");
+    tracing::warn!(
+        key,
+        "key already exists in the cluster; keeping the cluster's value"
+    );
 }
 
 fn v3_name(pair: &KeyValue) -> String {
     format!("{} in v3", pair.key.escape_ascii())
 }
 
-/// The keys of v3 that have no lease.
+/// Reads all v3 keys that have no lease.
 async fn read_unleased_keys(store: &EtcdClient) -> Result<Vec<KeyValue>, V3Error> {
     let mut request = RangeRequest {
         key: "\0".into(),
@@ -229,7 +234,7 @@ async fn read_unleased_keys(store: &EtcdClient) -> Result<Vec<KeyValue>, V3Error
     }
 }
 
-/// All values below a node, except registrations: those have a time to live. Directories come after their children.
+/// Collects all values under a node except registrations (service keys with a TTL). Directories follow their children.
 fn collect(mut node: Node, services: &str, inherited: Option<Instant>, found: &mut LocalKeys) {
     let is_service = services.len() > 1 && Path::new(&node.key).starts_with(services);
     let (expires, before) = (node.expiration.is_some(), found.v2.len());

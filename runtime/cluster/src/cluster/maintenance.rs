@@ -1,5 +1,4 @@
-//! What a host sees to for as long as it belongs to a cluster: that the others know it as it is, that it has a certificate, and that
-//! its store has the right role.
+//! A joined host's maintenance loop: keeps its host record, certificate and store role up to date.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
@@ -21,26 +20,26 @@ use crate::state::commit::write_host;
 use crate::transport::http::{BufferedResponse, send};
 use crate::transport::tls::{PeerService, PeerTransport};
 
-/// How often everything is looked at without a change.
+/// Interval between checks when the cluster state does not change.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
-/// A burst of changes is looked at once.
+/// Delay that coalesces a burst of changes into one check.
 const DEBOUNCE: Duration = Duration::from_millis(500);
-/// Longest wait for the store of another host.
+/// Timeout for a request to another host's store.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 const FORM_CONTENT_TYPE: &str = "application/x-www-form-urlencoded";
 
-/// What has happened to the host's address since its process has started.
+/// State of the host's advertised address since daemon startup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum AddressState {
     Unchanged,
-    /// No interface has it, and no other one leads to the hosts.
+    /// No interface has the address any more, and there is no other route to the peers.
     Lost,
-    /// It is that of the route to the other hosts, and changes with that: the first route to come back may be a detour.
+    /// The address tracks the route to the peers, because the first route to come back may be temporary.
     TrackingRoute,
 }
 
-/// Sees to it until the host leaves.
+/// Runs the maintenance loop until the host leaves the cluster.
 pub(super) async fn run(cluster: Weak<Cluster>, joined: Arc<JoinedHost>) {
     let mut view = joined.store.view.clone();
     let (mut address, mut is_ca_synced) = (AddressState::Unchanged, false);
@@ -49,7 +48,7 @@ pub(super) async fn run(cluster: Weak<Cluster>, joined: Arc<JoinedHost>) {
         sleep(DEBOUNCE).await;
         let Some(cluster) = cluster.upgrade() else { return };
         if is_duplicate(&joined).await {
-            // That ends this task.
+            // Spawned, because becoming a duplicate aborts this task.
             tokio::spawn(cluster.become_duplicate(joined.identity.own()));
             return;
         }
@@ -62,13 +61,13 @@ pub(super) async fn run(cluster: Weak<Cluster>, joined: Arc<JoinedHost>) {
             cluster.reconcile_role(&joined).await,
         ] {
             if let Err(error) = done {
-                tracing::debug!(reason = %error, "the host will try again");
+                tracing::debug!(reason = %error, "maintenance step failed; will retry");
             }
         }
     }
 }
 
-/// Asked before the host tells the others of another address: the recorded one may still lead to this host's original.
+/// Checked before advertising a new address: if this host is a clone, the original may still be at the recorded one.
 async fn is_duplicate(joined: &JoinedHost) -> bool {
     let recorded = joined
         .store
@@ -83,7 +82,7 @@ async fn is_duplicate(joined: &JoinedHost) -> bool {
 }
 
 impl Cluster {
-    /// Keeps the addresses of the members, also for the next start.
+    /// Updates the known member addresses and persists them for the next start.
     pub(super) fn refresh_members(&self, joined: &JoinedHost) -> Result<(), ClusterError> {
         let view = joined.store.snapshot();
         let members = view.members(&joined.identity.id);
@@ -97,8 +96,8 @@ impl Cluster {
         joined.identity.update_config(|own| own.peers = members).map(drop)
     }
 
-    /// Unless an operator chose it, the address is that of the interface, which may change. A member sends it to the others when it
-    /// starts, also without a majority.
+    /// Tracks changes of the interface address, unless the operator set the advertise address. A member
+    /// announces its address to its peers at startup, even without a quorum.
     async fn refresh_address(
         &self,
         joined: &JoinedHost,
@@ -151,7 +150,7 @@ impl Cluster {
     }
 }
 
-/// Writes the host's document if it is out of date. A missing one means that the host was removed.
+/// Updates the host record if it is stale. A missing record means that the host was removed.
 async fn publish_document(joined: &JoinedHost) -> Result<(), ClusterError> {
     let view = joined.store.snapshot();
     let document = joined.identity.document();
@@ -173,7 +172,7 @@ async fn publish_document(joined: &JoinedHost) -> Result<(), ClusterError> {
     publish_new_address(joined, &document).await
 }
 
-/// Tells the others of a new address. The store of this host may hear nothing from them yet, so that one of theirs is asked.
+/// Publishes a new address through another member, because peers may not be able to reach the local member yet.
 async fn publish_new_address(joined: &JoinedHost, document: &HostDocument) -> Result<(), ClusterError> {
     let body = query_of(&[("value", &serde_json::to_string(document).unwrap_or_default())]);
     let target = format!(
@@ -197,7 +196,7 @@ async fn publish_new_address(joined: &JoinedHost, document: &HostDocument) -> Re
     written.map_err(|error| ClusterError::unavailable(error.chain()))
 }
 
-/// Sends a form to the store of other hosts, one after the other until it succeeds.
+/// Sends a form-encoded request to each member in turn until one succeeds.
 pub(super) async fn request_members(
     transport: &PeerTransport,
     hosts_key: &str,

@@ -1,4 +1,4 @@
-//! The store of this host as a member of the cluster's: becoming one, and leaving it.
+//! Promotes this host from gateway to store member, and demotes it again.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -26,11 +26,10 @@ use crate::transport::http::post_json;
 use crate::transport::relay::Relay;
 use crate::transport::tls::{CONNECT_TIMEOUT, PeerService};
 
-/// Longest wait until the others have removed a member: another one may have to get a vote and to lead first.
+/// Timeout for removing a member. Another member may first have to become a voter and the leader.
 const REMOVE_MEMBER_TIMEOUT: Duration = Duration::from_secs(15);
-/// Pause between two tries.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// Longest wait for the authority's key.
+/// Timeout for fetching the CA key.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn membership_error(error: MembersError) -> ClusterError {
@@ -45,12 +44,12 @@ fn membership_error(error: MembersError) -> ClusterError {
     }
 }
 
-/// Where the other members reach this one.
+/// This member's Raft peer URL.
 fn peer_url(own: &LocalHostConfig) -> String {
     format!("https://{}", host_port(&own.address, own.peer_port))
 }
 
-/// Removes the entries that these gateways have got in the store without becoming members. Each would fill a vacancy.
+/// Removes member entries left by these gateways' incomplete promotions. Each would occupy a member slot.
 pub(super) async fn remove_incomplete_members(
     joined: &JoinedHost,
     gateways: &[&HostDocument],
@@ -83,7 +82,8 @@ pub(super) async fn remove_incomplete_members(
     Ok(())
 }
 
-/// A gateway stops serving while its member starts, so it first makes sure that it reaches another member.
+/// Checks that another member's peer port is reachable before promotion, because a gateway stops serving
+/// while its member starts.
 async fn check_peer_ports(members: &[Member], own_url: &str) -> Result<(), ClusterError> {
     let urls = members
         .iter()
@@ -125,7 +125,7 @@ fn settings(
     }
 }
 
-/// What the store of a host is when its process starts. `odd_voters` is that of [`Cluster::new`].
+/// The store's role at daemon startup. `odd_voters` must be the flag passed to [`Cluster::new`].
 #[must_use]
 pub fn role_of(data_dir: &Path, own: &LocalHostConfig, odd_voters: &Arc<AtomicBool>) -> StoreRole {
     if own.is_member {
@@ -136,7 +136,7 @@ pub fn role_of(data_dir: &Path, own: &LocalHostConfig, odd_voters: &Arc<AtomicBo
 }
 
 impl Cluster {
-    /// What the store of a host is started with.
+    /// Startup settings for this host's store member.
     pub(super) fn member_settings(
         &self,
         own: &LocalHostConfig,
@@ -145,7 +145,7 @@ impl Cluster {
         settings(&self.dir, own, initial_cluster, &self.odd_voters)
     }
 
-    /// Makes the store of this host a member if the cluster wants one more. One change at a time: the caller sees to it.
+    /// Promotes this host to store member if the cluster needs another. The caller must hold the change lock.
     pub(super) async fn promote_if_needed(&self, joined: &Arc<JoinedHost>) -> Result<(), ClusterError> {
         let own = joined.identity.own();
         let is_wanted = !own.is_member && should_be_member(&joined.store.view.borrow(), &own.id);
@@ -158,13 +158,13 @@ impl Cluster {
             joined.promotion.send_replace(None);
             return Ok(());
         };
-        tracing::warn!(reason = %error, "the store of this host cannot become a member; other gateways come first");
+        tracing::warn!(reason = %error, "this host cannot become a member; deferring to other gateways");
         joined.promotion.send_replace(Some(FailedPromotion::after(last)));
         let document = joined.identity.document();
         remove_incomplete_members(joined, &[&document]).await
     }
 
-    /// The inner error is this host's fault, and the outer one the store's.
+    /// Adds this host as a store member. The inner error is a local failure, the outer one a store failure.
     async fn become_member(
         &self,
         joined: &Arc<JoinedHost>,
@@ -180,7 +180,7 @@ impl Cluster {
         let members = joined.store.client.members().await.map_err(membership_error)?;
         let is_known = members.iter().any(|member| member.peer_urls.contains(&url));
         if !is_known && vacancies(&joined.store.view.borrow(), members.len()) == 0 {
-            // Another host was faster, and has not updated its document yet.
+            // Another host took the member slot but has not updated its record yet.
             return Ok(Ok(()));
         }
         if let Err(error) = check_peer_ports(&members, &url).await {
@@ -201,7 +201,7 @@ impl Cluster {
                 };
                 others.extend(member.peer_urls.iter().map(|url| format!("{name}={url}")));
             } else if member.name.is_empty() {
-                // An earlier try was cut short.
+                // An earlier attempt was interrupted.
                 is_added = true;
             } else {
                 joined
@@ -234,14 +234,15 @@ impl Cluster {
                 .member_address
                 .send_replace(self.store_control.addresses().first().copied());
         }
-        tracing::info!("the store of this host is a member of the cluster's now");
-        // The upkeep tells it again if this fails.
+        tracing::info!("this host is now a store member");
+        // The maintenance loop retries if this write fails.
         drop(write_host(&joined.store.client, &joined.identity.document(), false).await);
         Ok(Ok(()))
     }
 
-    /// Replaces a member that has been silent for long, or was removed. That one is removed first: a new member counts
-    /// towards the majority before it has caught up. [`Self::promote_if_needed`] does the rest.
+    /// Replaces a member that has been down too long or was removed. The old one is removed first, because a
+    /// new member counts towards the quorum before it catches up. [`Self::promote_if_needed`] then adds this
+    /// host.
     pub(super) async fn replace_lost_member(&self, joined: &JoinedHost) -> Result<(), ClusterError> {
         let view = joined.store.snapshot();
         let candidates = replaceable_members(&view, &joined.identity.id);
@@ -249,7 +250,7 @@ impl Cluster {
             return Ok(());
         }
         let members = joined.store.client.members().await.map_err(membership_error)?;
-        // After an interrupted `leave` or a `member remove` only its document calls it a member.
+        // After an interrupted `leave` or a `member remove`, only the host record still marks it as a member.
         let is_due = |host: &&HostDocument| {
             view.is_lost(&host.id) && view.down_for(&host.id) >= Some(self.settings.replace_member_after)
                 || members.iter().all(|member| member.name != host.name)
@@ -266,15 +267,15 @@ impl Cluster {
         written.map_err(|error| ClusterError::unavailable(error.chain()))?;
         tracing::warn!(
             host = lost.name,
-            "this host takes the place of a silent one in the store"
+            "this host replaces an unresponsive store member"
         );
         Ok(())
     }
 
-    /// Becomes a gateway when the others have replaced the member of this host, or its data is missing.
+    /// Demotes this host to gateway if its member was replaced or has lost its data.
     pub(super) async fn step_down(&self, joined: &JoinedHost) -> Result<(), ClusterError> {
         if self.store_control.is_data_missing() {
-            // The member has forgotten its votes, so it must not return under its id.
+            // The member has lost its Raft votes, so it must not rejoin under the same ID.
             joined.store.require_synced()?;
             self.remove_member(joined, &joined.identity.name()).await?;
         } else if !self.store_control.was_removed() {
@@ -286,7 +287,7 @@ impl Cluster {
 
     /// Stops the member of this host, which was removed from the store, and starts a relay.
     pub(super) async fn become_gateway(&self, joined: &JoinedHost) -> Result<(), ClusterError> {
-        // The relay needs the members as they are now: one may have only just joined, or got another address.
+        // The relay needs the current member list: a member may have just joined or changed address.
         self.refresh_members(joined)?;
         joined.identity.update_config(|own| own.is_member = false)?;
         joined.identity.dir.remove_file(CA_KEY_FILE)?;
@@ -314,7 +315,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Frees the addresses for clients, for a store of this host.
+    /// Stops the relay, freeing the client ports for a local store.
     pub(super) async fn stop_relay(&self) {
         let relay = self.running().as_mut().and_then(|running| running.relay.take());
         if let Some(relay) = relay {
@@ -322,7 +323,7 @@ impl Cluster {
         }
     }
 
-    /// Members take hosts in, and need the authority's key for that.
+    /// Fetches the CA key, which members need to admit new hosts.
     async fn fetch_ca_key(&self, joined: &JoinedHost) -> Result<(), ClusterError> {
         let _credentials = joined.identity.credentials.lock().await;
         if joined.identity.dir.ca_key_pair().is_some() {
@@ -343,7 +344,7 @@ impl Cluster {
         Err(last_error)
     }
 
-    /// Removes a member from the store. If it is the only voter, another one gets a vote first.
+    /// Removes a member from the store. If it is the only voter, another member is promoted first.
     pub(super) async fn remove_member(&self, joined: &JoinedHost, name: &str) -> Result<(), ClusterError> {
         self.odd_voters.store(false, Ordering::Relaxed);
         let started = Instant::now();
@@ -355,7 +356,8 @@ impl Cluster {
                     None => Ok(()),
                 }
             };
-            // A member that removes itself may not see the commit, and then responds to nothing. The others tell it.
+            // A member that removes itself may miss the commit and then stop responding. It learns of the
+            // removal from its peers.
             let is_removed = async {
                 while name != joined.identity.name() || !self.store_control.was_removed() {
                     sleep(RETRY_INTERVAL).await;

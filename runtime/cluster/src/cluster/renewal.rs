@@ -1,7 +1,8 @@
-//! New certificates for this host and for the cluster's authority, in time and also after they have ended.
+//! Renews the host certificate and the cluster's CA certificate, before or after they expire.
 //!
-//! The store needs valid certificates to find its majority, so [`renew`] does without it: a member signs its own, and a gateway asks
-//! a member. A token names the authority's certificate, so all hosts then take the one that the store has.
+//! The store needs valid certificates to reach quorum, so [`renew`] does not use it: a member signs its own
+//! certificate and a gateway asks a member. Join tokens pin the CA certificate, so all hosts then adopt the
+//! one in the store.
 
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use crate::membership::join::{PemResponse, RENEW_PATH, RenewalRequest};
 use crate::transport::http::post_json;
 use crate::transport::tls::remaining_validity;
 
-/// Longest wait for a new certificate.
+/// Timeout for a certificate renewal request.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 const PEM_CERTIFICATE_HEADER: &str = "-----BEGIN CERTIFICATE-----";
@@ -35,21 +36,21 @@ fn is_valid_for(text: &str, time: Duration) -> bool {
         .is_ok_and(|certificate| remaining_validity(&certificate).is_some_and(|rest| rest > time))
 }
 
-/// Replaces the authority's certificate by another one for the same key.
+/// Replaces the CA certificate with a renewed one for the same key.
 fn adopt_ca_certificate(joined: &JoinedHost, certificate: &str) -> Result<(), ClusterError> {
     if !has_same_key(certificate, &joined.identity.dir.ca_certificate()?) {
         return Err(ClusterError::bad_request(
-            "the new certificate is that of another authority",
+            "the new certificate belongs to a different CA",
         ));
     }
     joined.identity.dir.update_pem_blocks(CA_CERT_FILE, |all| {
         drop(all.splice(..1, [certificate.to_owned()]))
     })?;
-    tracing::info!("the cluster's authority has a new certificate");
+    tracing::info!("the cluster CA has a new certificate");
     joined.transport.reload()
 }
 
-/// Gets the host a new certificate when its own ends soon, or is not followed by the authority's present one.
+/// Renews the host certificate if it expires soon or its chain does not end with the current CA certificate.
 pub(super) async fn renew(joined: &JoinedHost, is_ca_synced: &mut bool) -> Result<(), ClusterError> {
     let _credentials = joined.identity.credentials.lock().await;
     let (authority, identity_pem) = (
@@ -65,7 +66,7 @@ pub(super) async fn renew(joined: &JoinedHost, is_ca_synced: &mut bool) -> Resul
     }
     if validity(&first_certificate(&authority)?).is_none_or(|valid| valid.start > now().unsigned_abs()) {
         return Err(ClusterError::unavailable(
-            "the clock of this host is older than its cluster",
+            "the host's clock is earlier than the CA certificate's start time",
         ));
     }
     let (key, public_key) = new_key()?;
@@ -113,8 +114,8 @@ async fn request_certificate(
     Err(last_error)
 }
 
-/// Takes the authority's certificate that the store has. When that one ends soon, the first member to see it puts a new one there.
-/// The store is asked once, and again when there is a reason.
+/// Adopts the CA certificate from the store. If it expires soon, the first member to notice stores a renewed
+/// one. The store is read once, and again only when renewal is due or a mismatch is seen.
 pub(super) async fn sync_ca_certificate(
     joined: &JoinedHost,
     is_ca_synced: &mut bool,
@@ -134,7 +135,7 @@ pub(super) async fn sync_ca_certificate(
     };
     let index = stored.as_ref().map(|node| node.modified_index);
     let stored = stored.and_then(|node| node.value);
-    // That of a replaced authority, also from a backup, is overwritten.
+    // Overwrite a certificate of a replaced CA, such as one restored from a backup.
     let stored = stored.filter(|stored| has_same_key(stored, &local));
     let agreed = match (stored, joined.identity.dir.ca_key_pair()) {
         (Some(stored), _) if is_valid_for(&stored, CA_CERT_RENEW_BEFORE) => stored,

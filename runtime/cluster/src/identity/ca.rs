@@ -1,4 +1,4 @@
-//! The cluster's own authority: each host gets a certificate that names it, and not its address, which may change.
+//! The cluster CA. A host certificate contains the host's ID rather than its address, which may change.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -13,15 +13,15 @@ use serde::{Deserialize, Serialize};
 use super::local_host::{CA_CERT_FILE, CA_KEY_FILE, ClusterDir};
 use crate::error::ClusterError;
 
-/// The name by which every host is called: the certificate says which one it is by its common name.
+/// TLS server name shared by all hosts. The certificate's common name identifies the host.
 pub(crate) const TLS_SERVER_NAME: &str = "host.berth.internal";
 
-/// Certificates begin earlier: clocks differ.
+/// Certificates are backdated by this much to tolerate clock skew.
 const CERT_BACKDATE: Duration = Duration::from_secs(3600);
-/// How long a host's certificate holds, and how long before its end a new one is asked for.
+/// Validity of a host certificate, and how long before expiry it is renewed.
 const HOST_CERT_VALIDITY: Duration = Duration::from_secs(30 * 86_400);
 pub(crate) const HOST_CERT_RENEW_BEFORE: Duration = Duration::from_secs(10 * 86_400);
-/// The same for the authority's.
+/// Validity of the CA certificate, and how long before expiry it is renewed.
 const CA_CERT_VALIDITY: Duration = Duration::from_secs(3650 * 86_400);
 pub(crate) const CA_CERT_RENEW_BEFORE: Duration = Duration::from_secs(1825 * 86_400);
 
@@ -33,7 +33,7 @@ pub(crate) struct CaKeyPair {
 }
 
 fn certificate_error(error: &rcgen::Error) -> ClusterError {
-    ClusterError::internal("making a certificate", error)
+    ClusterError::internal("creating a certificate", error)
 }
 
 fn set_validity(params: &mut CertificateParams, time: Duration) {
@@ -43,7 +43,7 @@ fn set_validity(params: &mut CertificateParams, time: Duration) {
     params.not_after = now + time;
 }
 
-/// Makes an authority.
+/// Generates a new CA.
 pub(crate) fn generate_ca() -> Result<CaKeyPair, ClusterError> {
     self_sign(&KeyPair::generate().map_err(|error| certificate_error(&error))?)
 }
@@ -51,7 +51,8 @@ pub(crate) fn generate_ca() -> Result<CaKeyPair, ClusterError> {
 fn self_sign(key: &KeyPair) -> Result<CaKeyPair, ClusterError> {
     let mut params = CertificateParams::default();
     set_validity(&mut params, CA_CERT_VALIDITY);
-    // It covers what its key has signed before, and a member whose clock is years ahead locks no host out.
+    // A fixed early start date covers certificates signed before a renewal, and keeps a member whose clock is
+    // years ahead from locking hosts out.
     params.not_before = date_time_ymd(2000, 1, 1);
     params
         .distinguished_name
@@ -67,21 +68,21 @@ fn self_sign(key: &KeyPair) -> Result<CaKeyPair, ClusterError> {
     })
 }
 
-/// A new private key, and the public one that is sent to the authority.
+/// Generates a private key and the public key to send to the CA, both in PEM.
 pub(crate) fn new_key() -> Result<(String, String), ClusterError> {
     let key = KeyPair::generate().map_err(|error| certificate_error(&error))?;
     Ok((key.serialize_pem(), key.public_key_pem()))
 }
 
 impl CaKeyPair {
-    /// A certificate for the same authority that ends later. With the same name and key, a host that has missed it still believes
-    /// the others, and they believe that host.
+    /// Issues a CA certificate with a later expiry. Subject and key are unchanged, so a host that missed the
+    /// renewal and its peers still trust each other.
     pub(crate) fn renewed(&self) -> Result<String, ClusterError> {
         let key = KeyPair::from_pem(&self.key).map_err(|error| certificate_error(&error))?;
         Ok(self_sign(&key)?.certificate)
     }
 
-    /// A certificate for a host, followed by that of this authority.
+    /// Issues a host certificate and returns it followed by the CA certificate.
     pub(crate) fn sign(&self, host: &str, public_key: &str) -> Result<String, ClusterError> {
         let issue = || {
             let mut params = CertificateParams::new(vec![TLS_SERVER_NAME.to_owned()])?;
@@ -120,7 +121,7 @@ fn public_key(certificate: &str) -> Option<Vec<u8>> {
 }
 
 impl ClusterDir {
-    /// The certificate of the authority that signs.
+    /// The certificate of the active (signing) CA.
     pub(crate) fn ca_certificate(&self) -> Result<String, ClusterError> {
         Ok(pem_blocks(&self.read(CA_CERT_FILE)?)
             .into_iter()
@@ -128,7 +129,7 @@ impl ClusterDir {
             .unwrap_or_default())
     }
 
-    /// The same with its key, if this host has that.
+    /// The active CA's certificate and private key, if this host has the key.
     pub(crate) fn ca_key_pair(&self) -> Option<CaKeyPair> {
         let certificate = self.ca_certificate().ok()?;
         let public = public_key(&certificate)?;

@@ -1,4 +1,4 @@
-//! What a host keeps about itself and its cluster, in a folder for root alone. Without it there is no cluster.
+//! A host's persistent cluster configuration, in a directory readable only by root. Without it, the host is standalone.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Write as _};
@@ -10,49 +10,49 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::ClusterError;
 
-/// The authority's certificate. While it is being replaced, others follow that are trusted too.
+/// The CA certificate. During a CA rotation, other trusted CA certificates follow it.
 pub(crate) const CA_CERT_FILE: &str = "ca.pem";
-/// Its private key, and behind it earlier ones, for old backups. Only hosts with a member of the store have this file.
+/// The CA private key, followed by earlier keys needed for old backups. Only store members have this file.
 pub const CA_KEY_FILE: &str = "ca-key.pem";
-/// The host's private key, its certificate and that of the authority. One file: two would have to be exchanged at the same time.
+/// The host's private key, its certificate and the CA certificate, in one file so that they are replaced atomically.
 pub(crate) const HOST_PEM_FILE: &str = "host.pem";
 const HOST_CONFIG_FILE: &str = "host.json";
-/// More than the files of this folder need.
+/// Upper estimate of the disk space that the cluster directory needs.
 const NEEDED_BYTES: usize = 256 << 10;
 
 /// The version of `host.json`.
 pub(crate) const FORMAT: u32 = 1;
 
-/// A host that belongs to a cluster.
+/// This host's cluster configuration, stored in `host.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LocalHostConfig {
-    /// The version of this document.
+    /// File format version.
     pub format: u32,
-    /// A random number in hexadecimal digits.
+    /// Random host ID, in hex.
     pub id: String,
-    /// A label for people.
+    /// Human-readable host name.
     pub name: String,
-    /// Where the other hosts reach it.
+    /// Address advertised to other hosts.
     pub address: String,
-    /// The port for other hosts.
+    /// Cluster port advertised to other hosts.
     pub port: u16,
-    /// Where it listens for them.
+    /// Listen address of the cluster port.
     pub listen: SocketAddr,
-    /// The port for other members of the store.
+    /// Raft peer port.
     pub peer_port: u16,
-    /// The address was named by a person; else it follows that of the interface.
+    /// The operator set the address explicitly. Otherwise it tracks the interface's address.
     #[serde(default, rename = "is_told")]
     pub is_fixed: bool,
-    /// Its store is a member of the cluster's, and not a gateway to it.
+    /// The host runs a store member rather than a gateway.
     pub is_member: bool,
     /// The secret that all hosts of the cluster share.
     pub key: String,
-    /// Those that other hosts may use while the authority is being replaced.
+    /// Additional shared secrets accepted during a CA rotation.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub other_keys: Vec<String>,
-    /// When it joined, in seconds since 1970.
+    /// When the host joined, in Unix seconds.
     pub since: i64,
-    /// The ports of the other hosts, as they were last known.
+    /// Last known `HOST_CONFIG_FILE:PORT` addresses of the other member hosts.
     #[serde(rename = "entrances")]
     pub peers: Vec<String>,
 }
@@ -83,14 +83,14 @@ impl Default for LocalHostConfig {
     }
 }
 
-/// The folder.
+/// The `cluster` directory in the data directory, or one of its subdirectories.
 #[derive(Debug, Clone)]
 pub(crate) struct ClusterDir(PathBuf);
 
-/// The host that a data directory belongs to; `None` without a cluster.
+/// Reads the host's cluster configuration from a data directory; `None` outside a cluster.
 ///
 /// # Errors
-/// When that cannot be read.
+/// Fails if `host.json` cannot be read.
 pub fn read_host_config(data_dir: &Path) -> Result<Option<LocalHostConfig>, ClusterError> {
     ClusterDir::of(data_dir).host()
 }
@@ -100,12 +100,11 @@ impl ClusterDir {
         Self(data_dir.join("cluster"))
     }
 
-    /// A folder in this one.
     pub(crate) fn subdir(&self, name: &str) -> Self {
         Self(self.0.join(name))
     }
 
-    /// The names of its files; none if it is not there.
+    /// Lists file names; empty if the directory does not exist.
     pub(crate) fn files(&self) -> Result<Vec<String>, ClusterError> {
         let names = fs::read_dir(&self.0).and_then(|entries| {
             entries
@@ -153,7 +152,7 @@ impl ClusterDir {
         Ok(Some(host))
     }
 
-    /// The last thing that makes a host belong to its cluster.
+    /// Writes `host.json`, which commits the host's cluster membership.
     pub(crate) fn set_host(&self, host: &LocalHostConfig) -> Result<(), ClusterError> {
         let text = serde_json::to_string_pretty(host).unwrap_or_default();
         self.write(HOST_CONFIG_FILE, &text)
@@ -172,7 +171,7 @@ impl ClusterDir {
         written.map_err(|error| ClusterError::internal(&format!("writing {}", path.display()), &error))
     }
 
-    /// Whether the disk has room for the files of a join or a leave. Both ask before they change anything in the cluster.
+    /// Checks that the disk has space for a join or leave. Both call this before changing anything in the cluster.
     pub(crate) fn check_space(&self) -> Result<(), ClusterError> {
         let path = self.0.with_extension("probe");
         let written = File::create(&path).and_then(|mut file| {
@@ -208,7 +207,7 @@ impl ClusterDir {
         File::open(&self.0)?.sync_all()
     }
 
-    /// The host belongs to no cluster any more. The document goes first: without it the rest means nothing.
+    /// Deletes the cluster directory. `host.json` goes first, because without it the other files are ignored.
     pub(crate) fn remove(&self) -> Result<(), ClusterError> {
         let failed =
             |error: io::Error| ClusterError::internal(&format!("removing {}", self.0.display()), &error);

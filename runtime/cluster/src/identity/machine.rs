@@ -4,10 +4,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use berth_wire::cluster::{FORMAT, HostDocument, SECRETS_FACT};
 
-/// A host's name stands in URLs and certificates.
+/// Host names are used in URLs and certificates.
 const MAX_NAME_BYTES: usize = 63;
 
-/// The document of this machine. Its name is only a label, which another host may have already.
+/// Builds this machine's host record. The name is for display and may not be unique yet.
 pub(crate) fn describe(id: String, name: &str, version: &str, address: String, port: u16) -> HostDocument {
     let mut name: String = name
         .chars()
@@ -35,7 +35,7 @@ pub(crate) fn describe(id: String, name: &str, version: &str, address: String, p
         memory: meminfo_bytes("MemTotal:"),
         is_member: false,
         since: now(),
-        // From its admission on: backups are not encrypted while a host lacks it.
+        // Set already at admission, because backups are not encrypted while any host lacks this capability.
         facts: [(SECRETS_FACT.to_owned(), "1".to_owned())].into(),
         ..HostDocument::default()
     }
@@ -56,7 +56,7 @@ pub(crate) fn load() -> f64 {
         .unwrap_or(0.0)
 }
 
-/// A line of the kernel's account of memory, in bytes.
+/// Reads a field of `/proc/meminfo`, in bytes.
 pub(crate) fn meminfo_bytes(name: &str) -> u64 {
     let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix(name));

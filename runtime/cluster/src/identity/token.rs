@@ -1,32 +1,32 @@
-//! What `berth up` prints and `berth join` takes: where the cluster is, how it is known, and the secret that lets in.
+//! The join token that `berth up` prints for `berth join`: member addresses, CA fingerprint and join secret.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
 use crate::error::ClusterError;
 
-/// What a token begins with.
+/// Prefix of every join token.
 const PREFIX: &str = "berth-";
-/// The version of what follows.
+/// Version of the token encoding.
 const VERSION: u8 = 1;
-/// Bytes of the authority's fingerprint.
+/// Length of the CA fingerprint.
 const FINGERPRINT_BYTES: usize = 32;
-/// The most addresses that a token names.
+/// Maximum number of addresses in a token.
 pub(crate) const MAX_ADDRESSES: usize = 3;
 
-/// A token.
+/// A decoded join token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct JoinToken {
-    /// SHA-256 of the certificate of the cluster's authority.
+    /// SHA-256 of the cluster's CA certificate.
     pub(crate) fingerprint: [u8; FINGERPRINT_BYTES],
-    /// Lets in until another one is made.
+    /// Authorizes joins until it is rotated or expires.
     pub(crate) secret: String,
-    /// `HOST:PORT` of hosts that take others in.
+    /// `HOST:PORT` of members that can admit new hosts.
     pub(crate) addresses: Vec<String>,
 }
 
 impl JoinToken {
-    /// As people copy it.
+    /// Encodes the token as text for copying.
     pub(crate) fn encode(&self) -> String {
         let mut bytes = vec![VERSION];
         bytes.extend(self.fingerprint);
@@ -34,10 +34,10 @@ impl JoinToken {
         format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
     }
 
-    /// Reads one that was copied, maybe in several lines, in quotes or with the command in front.
+    /// Parses a pasted token, tolerating line breaks, quotes and a leading command.
     pub(crate) fn parse(text: &str) -> Result<Self, ClusterError> {
         let bad_request =
-            || ClusterError::bad_request("this is no token: copy the whole line that berth up prints");
+            || ClusterError::bad_request("invalid join token: copy the whole line that berth up prints");
         let plain: String = text
             .chars()
             .filter(|ch| ch.is_ascii_alphanumeric() || "-_".contains(*ch))
@@ -47,7 +47,7 @@ impl JoinToken {
         let (version, rest) = bytes.split_first().ok_or_else(bad_request)?;
         if *version != VERSION {
             return Err(ClusterError::bad_request(
-                "the token is of a newer berth: install the same version on this host",
+                "the token is from a newer berth: install the same version on this host",
             ));
         }
         let (fingerprint, rest) = rest.split_first_chunk().ok_or_else(bad_request)?;

@@ -1,5 +1,5 @@
-//! A member sends its address to lost hosts. A gateway learns addresses from the store, so it would never find members that have
-//! all got new ones.
+//! Members announce their address to lost hosts. Gateways learn addresses from the store, so they could not
+//! otherwise reconnect after all members changed address.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::state::view::host_port;
 use crate::transport::http::post_json;
 use crate::transport::tls::{CONNECT_TIMEOUT, PeerService, PeerTransport, is_host};
 
-/// Pause between two rounds.
+/// Interval between announcements.
 const INTERVAL: Duration = Duration::from_secs(5);
 
 pub(crate) async fn run(identity: Arc<Identity>, store: Arc<ClusterStore>, transport: Arc<PeerTransport>) {

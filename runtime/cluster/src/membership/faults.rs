@@ -1,4 +1,4 @@
-//! Reports what does not work on this host, so that the scheduler chooses other hosts.
+//! Reports this host's faults, so that the scheduler chooses other hosts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,7 +26,8 @@ pub(crate) async fn report_faults(
         agent.fetching.failures.subscribe(),
         agent.engines.unreachable.subscribe(),
     );
-    // What was last written, which the view may not show yet. A repeated failure has another time, and is written again.
+    // The last value written, which the view may not show yet. A repeated failure has a new expiry time, so
+    // it is written again.
     let mut written = (BTreeMap::new(), BTreeSet::new());
     loop {
         agent
@@ -68,7 +69,7 @@ pub(crate) async fn report_faults(
             hosts.retain(|host| view.is_ready(host));
             hosts.len() != before
         });
-        // A restored backup brings old faults back.
+        // Restoring a backup can bring back old faults.
         let index = stored.map(|stored| stored.index);
         let replaced = agent.store.wait_for_view(Duration::MAX, |view| {
             let now = view.faults.get(&agent.identity.id)?;

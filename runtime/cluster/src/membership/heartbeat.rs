@@ -16,22 +16,23 @@ use crate::agent::AgentState;
 use crate::state::WRITE_TIMEOUT;
 use crate::transport::relay::Upstreams;
 
-/// Seconds after which a host without a heartbeat is lost. It sends one at each [`LEASE_HEARTBEAT_INTERVAL`], so two may be lost.
+/// Lease TTL: a host is lost after this long without a heartbeat. One is sent every
+/// [`LEASE_HEARTBEAT_INTERVAL`], so two may be missed.
 const LEASE_TTL_SECS: u64 = 3 * LEASE_HEARTBEAT_INTERVAL.as_secs();
-/// When a renewal takes longer, a gateway looks for a better member.
+/// A lease renewal slower than this makes a gateway probe for a better member.
 const SLOW_RENEWAL: Duration = Duration::from_millis(700);
-/// Seconds that it counts as there after its process has ended and left the containers running.
+/// Lease TTL after the daemon exits and leaves its containers running.
 const SHUTDOWN_LEASE_TTL_SECS: u64 = 60;
-/// A second stranger's value in the lease within this time shows a copy of the host; one alone may be a restored backup.
+/// Two foreign writes to the lease within this window indicate a cloned host. A single one may be a backup restore.
 const DUPLICATE_DETECTION_WINDOW: Duration = Duration::from_secs(30);
-/// Pause after a failure.
+/// Delay after a failed renewal.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub(crate) struct Heartbeat {
-    /// The renewals keep its connection open, also for the rare status.
+    /// Lease renewals keep this client's connection open, so the infrequent status writes reuse it.
     pub(crate) client: EtcdClient,
-    /// When the lease was last renewed, or this process has started.
+    /// When the lease was last renewed; initially the daemon's start time.
     pub(crate) renewed: watch::Sender<Instant>,
     agent: Arc<AgentState>,
     upstreams: Arc<Upstreams>,
@@ -51,7 +52,7 @@ impl Heartbeat {
         }
     }
 
-    /// Holds the lease of a host for as long as it runs.
+    /// Acquires the host's lease and keeps renewing it.
     pub(crate) async fn run(self: Arc<Self>) {
         let store = self.client.clone().with_limit(WRITE_TIMEOUT);
         let (id, lease) = (&self.agent.identity.id, &self.agent.identity.lease);
@@ -85,7 +86,8 @@ impl Heartbeat {
                         .confirm_lease_write(write, LEASE_TTL_SECS, response.event.node.modified_index)
                         .await;
                     is_held = true;
-                    // All hosts renew at the same moments: their writes share a flush, and the leases of hosts that vanish together end together.
+                    // All hosts renew at the same instants, so their writes share an fsync and the leases of
+                    // hosts that fail together expire together.
                     sleep(until_multiple_of(LEASE_HEARTBEAT_INTERVAL)).await;
                 }
                 Err(error) if error.store_code() == Some(COMPARE_FAILED) => {
@@ -111,7 +113,7 @@ impl Heartbeat {
         }
     }
 
-    /// Tells the others that this process ends and its containers run on.
+    /// Extends the lease to signal that the daemon is exiting while its containers keep running.
     pub(crate) async fn extend_lease(&self) {
         let options = SetOptions {
             ttl: Some(SHUTDOWN_LEASE_TTL_SECS),
@@ -127,13 +129,13 @@ impl Heartbeat {
             .set(&key("leases", &self.agent.identity.id), AWAY, &options)
             .await
         {
-            // The next process may shorten the lease to the usual time.
+            // Use the normal TTL for fencing, because the next daemon may shorten the lease again.
             Ok(response) => {
                 self.agent
                     .confirm_lease_write(write, LEASE_TTL_SECS, response.event.node.modified_index)
                     .await
             }
-            Err(error) => tracing::debug!(error = error.chain(), "the host's lease was not stretched"),
+            Err(error) => tracing::debug!(error = error.chain(), "cannot extend the host's lease"),
         }
     }
 }

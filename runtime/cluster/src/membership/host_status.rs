@@ -19,18 +19,19 @@ use crate::error::ClusterError;
 use crate::identity::machine::{load, meminfo_bytes, now};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// A burst of changes becomes one document.
+/// Coalesces a burst of changes into one status write.
 const DEBOUNCE: Duration = Duration::from_millis(100);
-/// How often load and memory are looked at when nothing else has changed.
+/// How often load and memory are sampled when nothing else changes.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(30);
-/// Every host receives every status, so a load is reported only when it is off by this much, and by this share of itself.
+/// Every host receives every status, so load is reported only when it changes by this much, both absolutely
+/// and relatively.
 const LOAD_CHANGE_THRESHOLD: f64 = 0.2;
-/// Free memory is reported when it is off by this fraction of all memory.
+/// Free memory is reported when it changes by total memory divided by this.
 const MEMORY_THRESHOLD_DIVISOR: u64 = 50;
-/// The longest document: the store takes 1.5 MB, some of which the form needs.
+/// Maximum status size. The store accepts 1.5 MB, including form encoding overhead.
 const MAX_STATUS_BYTES: usize = 1 << 20;
 
-/// Tells what runs here and what the host has, whenever that changes.
+/// Publishes the host's containers and inventory whenever they change.
 pub(crate) async fn report_status(store: EtcdClient, agent: Arc<AgentState>) {
     let key = key("status", &agent.identity.id);
     let (mut reported, mut due) = (None, Instant::now());
@@ -99,7 +100,7 @@ fn has_similar_load(reported: &HostStatus, now: &HostStatus, all_memory: u64) ->
 async fn containers(agent: &AgentState) -> Result<Vec<ContainerSummary>, ClusterError> {
     let mut containers = agent.engines.local().containers().await?;
     for container in &mut containers {
-        // It says how long ago something was, and would change all the time.
+        // The status text contains a relative time, so it would change constantly.
         container.status.clear();
     }
     Ok(containers)
@@ -108,7 +109,8 @@ async fn containers(agent: &AgentState) -> Result<Vec<ContainerSummary>, Cluster
 async fn inventory(agent: &AgentState) -> Result<Inventory, ClusterError> {
     let engine = agent.engines.local();
     let (mut images, networks) = (engine.images(false).await?, engine.networks().await?);
-    // A placed container's image may be only the parent of another one here. Those come last, in case of the limit.
+    // A cluster container's image may exist here only as an intermediate image. List those last, so the limit
+    // drops them first.
     let listed: BTreeSet<String> = images.iter().map(|image| image.id.clone()).collect();
     images.extend(
         engine
@@ -139,7 +141,7 @@ async fn inventory(agent: &AgentState) -> Result<Inventory, ClusterError> {
     })
 }
 
-/// With thousands of containers the labels go first, then the containers that do not run.
+/// Serializes the status. If it is too large, drops labels first, then stopped containers.
 fn serialize_status(status: &HostStatus, placed: &BTreeSet<String>) -> String {
     let text = |status: &HostStatus| {
         let listed = status.containers.iter().filter(|one| placed.contains(&one.id));

@@ -1,4 +1,4 @@
-//! Taking a host in: what the two sides say to each other, and everything that is checked before anything changes.
+//! The join protocol: its messages, and the checks made before a host is admitted.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -32,56 +32,56 @@ pub(crate) const ROTATE_PATH: &str = "/rotate";
 pub(crate) const MEMBER_PATH: &str = "/member";
 pub(crate) const CA_KEY_PATH: &str = "/authority";
 
-/// Where other hosts reach one, unless something else is said.
+/// Default cluster port.
 pub(crate) const DEFAULT_CLUSTER_PORT: u16 = 2377;
 
-/// Longest wait for the host that takes this one in. It calls back twice.
+/// Timeout for a join request, during which the admitting host connects back twice.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Longest wait for a host that is called back.
+/// Timeout for connecting back to a joining host.
 const CALLBACK_TIMEOUT: Duration = Duration::from_secs(2);
-/// Clocks that differ by more seconds are put right first.
+/// Maximum clock skew allowed for a joining host.
 const MAX_CLOCK_SKEW_SECS: i64 = 60;
 
-/// A host that wants to join.
+/// A host's request to join the cluster.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct AdmissionRequest {
     pub(crate) secret: String,
     pub(crate) public_key: String,
-    /// The challenge that it sends to a host that calls it back.
+    /// Random challenge that the joining host returns when the admitting host connects back.
     pub(crate) password: String,
     pub(crate) peer_port: u16,
-    /// Its clock, in seconds since 1970.
+    /// The joining host's clock, in Unix seconds.
     pub(crate) time: i64,
     pub(crate) host: HostDocument,
 }
 
-/// What a host gets that was taken in.
+/// The response to a successful join request.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Admission {
     pub(crate) certificate: String,
     pub(crate) authority: String,
-    /// What all hosts of the cluster know.
+    /// The secret shared by all hosts of the cluster.
     pub(crate) key: String,
-    /// Its name may be taken.
+    /// The host record as registered. The name differs if the requested one was taken.
     pub(crate) host: HostDocument,
-    /// Hosts that have a member of the store.
+    /// Addresses of the hosts that run a store member.
     #[serde(rename = "entrances")]
     pub(crate) peers: Vec<String>,
 }
 
-/// A new certificate for a host that has one.
+/// A request to renew a host certificate.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct RenewalRequest {
     pub(crate) public_key: String,
 }
 
-/// The response, also to a member that needs the authority's key.
+/// A renewed certificate or the CA key, in PEM.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct PemResponse {
     pub(crate) text: String,
 }
 
-/// The address of this host on the way to another one. Nothing is sent for that.
+/// The local source address of the route to `other`. No packet is sent.
 pub(crate) fn source_address_for(other: SocketAddr) -> io::Result<IpAddr> {
     let any: IpAddr = if other.is_ipv4() {
         std::net::Ipv4Addr::UNSPECIFIED.into()
@@ -93,7 +93,7 @@ pub(crate) fn source_address_for(other: SocketAddr) -> io::Result<IpAddr> {
     Ok(socket.local_addr()?.ip())
 }
 
-/// Tries one host after the other, and returns the response of the first that is reached.
+/// Sends the join request to the first reachable address in the token.
 pub(crate) async fn send_join_request(
     token: &JoinToken,
     applicant: &AdmissionRequest,
@@ -108,17 +108,19 @@ pub(crate) async fn send_join_request(
     }
     if let Some(endpoint) = foreign {
         return Err(ClusterError::unavailable(format!(
-            "{endpoint} has no certificate of the token's authority: the token is outdated or of another cluster. berth up on a host of the cluster prints a new one"
+            "{endpoint} has no certificate from the token's CA: the token is outdated or for another \
+             cluster. berth up on a host of the cluster prints a new one"
         )));
     }
     Err(ClusterError::unavailable(format!(
-        "no host of the cluster is reached from here ({}): open its port {DEFAULT_CLUSTER_PORT} for this host, or name another address with \
-         --remote-addr. If that is not the host's address and port, the token was cut short",
+        "no host of the cluster is reached from here ({}): open its port {DEFAULT_CLUSTER_PORT} for this \
+         host, or name another address with --remote-addr. If that is not the host's address and port, the \
+         token was cut short",
         failures.join("; ")
     )))
 }
 
-/// Says a password to everybody who connects: the other host proves by it that it reaches this one, and no other.
+/// Sends the challenge to every caller, so that the admitting host can verify that it reached this host.
 pub(crate) async fn serve_challenge(listener: &TcpListener, password: &str) {
     while let Ok((mut stream, _)) = listener.accept().await {
         // A caller that does not read is not the admitting host.
@@ -126,7 +128,7 @@ pub(crate) async fn serve_challenge(listener: &TcpListener, password: &str) {
     }
 }
 
-/// Whether a port is that of the host that says this.
+/// Whether `endpoint` responds with the expected challenge.
 async fn verify_challenge(endpoint: &str, password: &str) -> io::Result<bool> {
     let reading = async {
         let stream = TcpStream::connect(endpoint).await?;
@@ -139,7 +141,7 @@ async fn verify_challenge(endpoint: &str, password: &str) -> io::Result<bool> {
         .map_err(|_| io::ErrorKind::TimedOut)?
 }
 
-/// What the host that takes others in knows.
+/// State of the host that handles a join request.
 #[derive(Debug)]
 pub(crate) struct AdmittingHost<'a> {
     pub(crate) id: &'a str,
@@ -150,7 +152,7 @@ pub(crate) struct AdmittingHost<'a> {
     pub(crate) view: Arc<View>,
 }
 
-/// Takes a host in, if everything is as it should be.
+/// Validates a join request and admits the host.
 pub(crate) async fn admit(
     host: AdmittingHost<'_>,
     applicant: AdmissionRequest,
@@ -181,14 +183,15 @@ pub(crate) async fn admit(
     })
 }
 
-/// Adds a host under a free name. The write fails if another host has joined meanwhile, or if this one has left.
+/// Registers a host under an unused name. The transaction fails if another host joined concurrently or the
+/// admitting host has left.
 async fn register(host: &AdmittingHost<'_>, joining: &HostDocument) -> Result<HostDocument, ClusterError> {
     let failed =
         |error: SdkError| ClusterError::unavailable(format!("the cluster's store: {}", error.chain()));
     loop {
         let state = QuorumView::read(host.store).await.map_err(failed)?;
         check_state(&state, host, joining)?;
-        // An interrupted join of the same machine has left a host that never reported anything.
+        // An interrupted join from the same machine may have left a host record with no lease or status.
         let stale = state.hosts.values().find(|old| {
             let was_active = state.leases.contains_key(&old.id) || state.status.contains_key(&old.id);
             old.id != joining.id
@@ -235,7 +238,7 @@ async fn register(host: &AdmittingHost<'_>, joining: &HostDocument) -> Result<Ho
         };
         match written {
             Ok(()) => return Ok(document),
-            // Another host was faster. The connection's timeout bounds the attempts.
+            // Lost a race with another join: retry until the connection times out.
             Err(error) if is_conflict(&error) => {}
             Err(error) => return Err(failed(error)),
         }
@@ -255,7 +258,7 @@ fn check_state(
     }
     if state.is_rotating_ca {
         return Err(ClusterError::unavailable(
-            "the cluster's authority is being replaced. If that was interrupted, repeat berth up --new-authority; then use its token",
+            "the cluster CA is being replaced. If that was interrupted, repeat berth up --new-authority; then use its token",
         ));
     }
     let is_replaced =
@@ -279,14 +282,14 @@ async fn check_secret(store: &EtcdClient, secret: &str) -> Result<(), ClusterErr
         Err(error) if error.store_code().is_some() => None,
         Err(error) => {
             return Err(ClusterError::unavailable(format!(
-                "the cluster has no majority of its members now, and takes no host in: {}",
+                "the cluster has no majority of its members now, and cannot admit hosts: {}",
                 error.chain()
             )));
         }
     };
     if secret.is_empty() || known.as_deref() != Some(secret) {
         return Err(ClusterError::Forbidden(
-            "the token does not hold any more: berth up on a host of the cluster prints a new one".to_owned(),
+            "the token is no longer valid: berth up on a host of the cluster prints a new one".to_owned(),
         ));
     }
     Ok(())
@@ -305,11 +308,12 @@ fn check_clock(host_name: &str, own_time: i64, time: i64) -> Result<(), ClusterE
     };
     let direction = if ahead > 0 { "ahead of" } else { "behind" };
     Err(ClusterError::bad_request(format!(
-        "the clock of this host is {length} {unit} {direction} that of {host_name}: set it (timedatectl set-ntp true), and join again"
+        "the clock of this host is {length} {unit} {direction} that of {host_name}: set it (timedatectl \
+         set-ntp true), and join again"
     )))
 }
 
-/// Both ports of a host have to be reached from here: others will call it.
+/// Checks that the joining host's cluster port and Raft peer port are reachable.
 async fn check_reachable(host_name: &str, applicant: &AdmissionRequest) -> Result<(), ClusterError> {
     let joining = &applicant.host;
     let closed = |port: u16, why: String| {
@@ -321,18 +325,18 @@ async fn check_reachable(host_name: &str, applicant: &AdmissionRequest) -> Resul
     };
     match verify_challenge(&host_port(&joining.address, joining.port), &applicant.password).await {
         Ok(true) => {}
-        Ok(false) => return Err(closed(joining.port, "another host answers there".to_owned())),
+        Ok(false) => return Err(closed(joining.port, "another host responds there".to_owned())),
         Err(error) => return Err(closed(joining.port, error.to_string())),
     }
     let peers = TcpStream::connect(host_port(&joining.address, applicant.peer_port));
     match timeout(CALLBACK_TIMEOUT, peers).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(closed(applicant.peer_port, error.to_string())),
-        Err(_) => Err(closed(applicant.peer_port, "no answer".to_owned())),
+        Err(_) => Err(closed(applicant.peer_port, "no response".to_owned())),
     }
 }
 
-/// The name of a host, with a number behind it if another one has it already.
+/// Returns `name`, with a numeric suffix if another host already uses it.
 fn unique_name(view: &View, id: &str, name: &str) -> String {
     let is_taken = |name: &str| view.hosts.values().any(|host| host.id != id && host.name == name);
     let numbered = (2..).map(|number| format!("{name}-{number}"));
@@ -361,7 +365,7 @@ mod tests {
         assert_eq!(
             unique_name(&view, "1", "raspberrypi"),
             "raspberrypi",
-            "it was there"
+            "an existing host keeps its name"
         );
         let host = describe("x".to_owned(), "my host,\n=", "1", String::new(), 1);
         assert_eq!(host.name, "my-host---");

@@ -1,4 +1,4 @@
-//! The port for other hosts. Every request but a join needs a certificate of the cluster.
+//! The TLS server for other hosts. Every request except a join requires a cluster certificate.
 
 use std::convert::Infallible;
 use std::io;
@@ -38,26 +38,26 @@ use crate::transport::relay::Upstreams;
 use crate::transport::tls::PeerTransport;
 use crate::transport::tls::{PeerService, enable_keepalive, remaining_validity};
 
-/// Connections of hosts to the engine, and as many to the store; further ones wait. Each stream from a container to another host's
-/// client has one.
+/// Maximum peer connections to the engine, and separately to the store; further ones wait. Each container
+/// stream to a client on another host uses one.
 const MAX_CONNECTIONS: usize = 4_096;
-/// Connections that have shown no host's certificate, half of them from one address.
+/// Maximum unauthenticated connections. One IP address may use at most half.
 const MAX_UNAUTHENTICATED_CONNECTIONS: usize = 1_024;
-/// For how long responses still reach a host that was removed.
+/// How long pending responses are still forwarded to a removed host.
 const REMOVAL_GRACE_PERIOD: Duration = Duration::from_millis(250);
-/// A caller has its handshake done in this time.
+/// Timeout for the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout of a request to join or for a certificate.
+/// Timeout for a join or certificate request.
 const JOIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
-/// Pause after an accept that failed.
+/// Delay after a failed `accept`.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// How often a silent connection is checked for having been reset.
+/// How often an idle connection is checked for a reset.
 const RESET_POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// The longest request to join.
+/// Size limits for the headers and body of a join request.
 const MAX_HEADER_BYTES: usize = 8 << 10;
 const MAX_REQUEST_BYTES: usize = 16 << 10;
 
-/// What is behind the port.
+/// Serves the cluster port.
 #[derive(Debug)]
 pub(crate) struct PeerServer {
     pub(crate) identity: Arc<Identity>,
@@ -67,14 +67,14 @@ pub(crate) struct PeerServer {
     pub(crate) rotation: Arc<Rotation>,
     /// The socket of the engine.
     pub(crate) engine: PathBuf,
-    /// Where the store of this host serves clients, if it is a member.
+    /// Client address of the local store, if this host is a member.
     pub(crate) member: watch::Receiver<Option<SocketAddr>>,
 }
 
-/// Who called.
+/// The remote end of a peer connection.
 struct Caller {
     address: IpAddr,
-    /// The host that its certificate names, and whether that holds now.
+    /// Host ID from the client certificate, and whether that certificate is currently valid.
     host: Option<(String, bool)>,
 }
 
@@ -95,12 +95,12 @@ impl PeerServer {
                     );
                     tokio::spawn(async move {
                         if let Err(error) = server.serve_connection(stream, probation, &permits).await {
-                            tracing::debug!(%caller, %error, "a connection of another host ended");
+                            tracing::debug!(%caller, %error, "peer connection failed");
                         }
                     });
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "a connection of another host was not taken");
+                    tracing::warn!(%error, "cannot accept a peer connection");
                     sleep(RETRY_INTERVAL).await;
                 }
             }
@@ -171,7 +171,8 @@ impl PeerServer {
         }
     }
 
-    /// A host that has just started cannot know who was removed meanwhile, until it has heard from a majority.
+    /// Rejects removed hosts. After startup this needs a quorum read, since hosts may have been removed in
+    /// the meantime.
     async fn require_host(&self, host: &str) -> Result<(), ClusterError> {
         if self.store.has_host(host).await? {
             Ok(())
@@ -194,7 +195,7 @@ impl PeerServer {
         let address = (*self.member.borrow()).ok_or(io::ErrorKind::NotConnected)?;
         let mut first = Vec::new();
         if !self.store.snapshot().is_synced {
-            // Gateways go on reading from a member that has restarted without a majority.
+            // Gateways may still do stale reads from a member that restarted without a quorum.
             let request = FirstRequest::read(caller).await?;
             if let Some(read) = request.as_stale_read()
                 && self.store.has_host_stale(host).await
@@ -224,7 +225,7 @@ impl PeerServer {
             () = self.store.wait_for_removal(host) => {}
             piped = pipe(caller, &mut member) => return piped,
         }
-        // A host that leaves still gets the response to the write that has removed it.
+        // A leaving host still gets the response to the write that removed it.
         timeout(REMOVAL_GRACE_PERIOD, copy(&mut member, caller))
             .await?
             .map(drop)
@@ -277,7 +278,7 @@ impl PeerServer {
                 };
                 json(&join::admit(host, applicant).await?)
             }
-            // An old certificate is good for this: its host was away for longer than that holds.
+            // Renewal accepts an expired certificate: the host may have been offline past its expiry.
             (RENEW_PATH, Some((host, _))) if self.store.has_host(host).await? => {
                 let renewal: join::RenewalRequest = read_json(request).await?;
                 let text = self.ca_key_pair()?.sign(host, &renewal.public_key)?;
@@ -291,7 +292,7 @@ impl PeerServer {
                 }
                 json(&is_other)
             }
-            // A gateway needs this to reach a majority in the first place.
+            // Allowed before the view has synced, because a gateway needs this address to reach a quorum at all.
             (MEMBER_PATH, Some((host, true)))
                 if !self.store.snapshot().is_synced || self.store.has_host(host).await? =>
             {
@@ -302,9 +303,9 @@ impl PeerServer {
             }
             (ROTATE_PATH, Some((host, true))) if self.store.has_host(host).await? => {
                 let (rotation, step) = (Arc::clone(&self.rotation), read_json(request).await?);
-                // A caller that leaves does not cut the step short.
+                // Spawned so that a client disconnect does not cancel the step.
                 let applied = tokio::spawn(async move { rotation.apply(&step).await }).await;
-                json(&applied.map_err(|error| ClusterError::internal("replacing the authority", &error))??)
+                json(&applied.map_err(|error| ClusterError::internal("rotating the CA", &error))??)
             }
             (CA_KEY_PATH, Some((host, true))) if self.store.has_host(host).await? => {
                 let text = self.identity.dir.read(AUTHORITY_KEY_FILE)?;
@@ -314,11 +315,11 @@ impl PeerServer {
         }
     }
 
-    /// Only hosts with a member have its key.
+    /// The CA key pair, which only store members have.
     fn ca_key_pair(&self) -> Result<CaKeyPair, ClusterError> {
         self.identity.dir.ca_key_pair().ok_or_else(|| {
             ClusterError::unavailable(format!(
-                "{} takes no hosts in: berth up names those that do",
+                "{} cannot admit hosts: berth up lists those that can",
                 self.identity.name()
             ))
         })
@@ -332,10 +333,10 @@ fn not_a_host() -> ClusterError {
 }
 
 fn not_admitted() -> io::Error {
-    io::Error::new(io::ErrorKind::PermissionDenied, "no host of this cluster")
+    io::Error::new(io::ErrorKind::PermissionDenied, "not a host of this cluster")
 }
 
-/// Both directions, each to its end. A caller that has closed its half and then gone is noticed only by TCP's keepalive.
+/// Copies in both directions until EOF. A peer that half-closes and then disappears is detected only by TCP keepalive.
 async fn pipe(
     caller: &mut TlsStream<TcpStream>,
     mut upstream: impl AsyncRead + AsyncWrite + Unpin,
@@ -363,7 +364,7 @@ async fn read_json<T: DeserializeOwned>(request: Request<Incoming>) -> Result<T,
         .map_err(|error| ClusterError::bad_request(error.to_string()))?
         .to_bytes();
     serde_json::from_slice(&body)
-        .map_err(|error| ClusterError::bad_request(format!("the request cannot be read: {error}")))
+        .map_err(|error| ClusterError::bad_request(format!("invalid request body: {error}")))
 }
 
 fn json(document: &impl Serialize) -> Result<Vec<u8>, ClusterError> {

@@ -1,4 +1,4 @@
-//! Whose store is a member of the cluster's, and whose is a gateway to it; and what a process has to do for either.
+//! Decides which hosts are store members and which are gateways, and defines the interface for switching roles.
 
 use std::fmt::Debug;
 use std::net::SocketAddr;
@@ -20,119 +20,122 @@ use crate::transport::relay::HostFilter;
 const INITIAL_BACKOFF: Duration = Duration::from_secs(2);
 const MAX_BACKOFF: Duration = Duration::from_secs(120);
 
-/// Work that may be refused.
+/// A boxed future that can fail with a `ClusterError`.
 pub type ClusterFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, ClusterError>> + Send + 'a>>;
 
-/// The parts of this process that a cluster changes.
+/// The cluster's interface for reconfiguring this daemon's store and container registration.
 pub trait StoreControl: Debug + Send + Sync {
-    /// Exchanges the store. The addresses for clients stay, also for those that are connected again and again.
+    /// Switches the store to another role. Client addresses stay the same, so clients can reconnect.
     fn set_role(&self, to: StoreRole) -> ClusterFuture<'_, ()>;
 
-    /// Whether the store can be exchanged at all.
+    /// Checks that the store's role can be changed.
     ///
     /// # Errors
-    /// When it belongs to a cluster that its flags name.
+    /// Fails if the store belongs to a cluster configured by command-line flags.
     fn check_role_change(&self) -> Result<(), ClusterError>;
 
-    /// Whether a gateway could serve clients as the store does now.
+    /// Checks that a gateway could serve clients with the store's current settings.
     ///
     /// # Errors
-    /// It names the flags that a gateway cannot obey.
+    /// The error lists the flags that a gateway does not support.
     fn check_gateway(&self) -> Result<(), ClusterError>;
 
     /// `--host-whitelist`, for a gateway.
     ///
     /// # Errors
-    /// When the flags cannot be read.
+    /// Fails if the flags cannot be parsed.
     fn host_filter(&self) -> Result<Option<HostFilter>, ClusterError>;
 
-    /// Sets the keys by which a member knows hosts. With `revokes` it closes the connections of all hosts and members.
+    /// Sets the shared secrets with which a member authenticates hosts. With `revokes`, also closes all host
+    /// and member connections.
     fn accept_hosts_keys(&self, accepted: Vec<String>, revokes: bool);
 
-    /// Closes the store to its clients, and serves its data on other ports until the next [`Self::set_role`]. Returns their URLs.
+    /// Cuts clients off from the store and serves it on temporary ports until the next [`Self::set_role`].
+    /// Returns their URLs.
     fn isolate(&self) -> ClusterFuture<'_, String>;
 
-    /// Sets aside the data saved by an earlier join, so that a later `leave` does not take it for that of the next join.
+    /// Archives the data saved by an earlier join, so that a later `leave` does not restore it by mistake.
     ///
     /// # Errors
-    /// When the directory cannot be renamed.
+    /// Fails if the directory cannot be renamed.
     fn archive_saved_store(&self) -> Result<(), ClusterError>;
 
-    /// Whether the store's directory holds a member's data, with the host's own data saved beside it.
+    /// Whether the store directory holds member data, with the host's pre-join data saved next to it.
     fn has_saved_store(&self) -> bool;
 
-    /// The directories that were set aside since the last call.
+    /// Returns the data directories archived since the last call.
     fn take_archived_dirs(&self) -> Vec<PathBuf>;
 
-    /// Whether the other members have removed the member of this host.
+    /// Whether this host's member has been removed from the Raft cluster.
     fn was_removed(&self) -> bool;
 
     /// Whether the member of this host was not started, because its data directory was missing or empty.
     fn is_data_missing(&self) -> bool;
 
-    /// The addresses for clients, those without TLS only.
+    /// The store's non-TLS client addresses.
     fn addresses(&self) -> Vec<SocketAddr>;
 
-    /// Has containers registered as those of a cluster's host; `None`: as without a cluster.
+    /// Switches container registration to cluster mode, or to standalone mode with `None`.
     fn advertise(&self, advertised: Option<ClusterRegistration>) -> ClusterFuture<'_, ()>;
 
     /// Stops registering containers until the next [`Self::advertise`]. With `unregisters` their keys are removed first.
     fn pause_registration(&self, unregisters: bool) -> ClusterFuture<'_, ()>;
 
-    /// Opens the cluster's own socket.
+    /// Binds the cluster socket.
     fn open_socket(&self) -> ClusterFuture<'_, UnixListener>;
 }
 
-/// How a host of a cluster registers its containers.
+/// Settings with which a cluster host registers its containers.
 #[derive(Debug, Clone)]
 pub struct ClusterRegistration {
-    /// Where other hosts reach its published ports.
+    /// Address at which other hosts reach this host's published ports.
     pub address: String,
-    /// A client with the hosts' key.
+    /// A store client authenticated with the hosts' shared secret.
     pub store: EtcdClient,
-    /// What keeps it from registering containers that have moved.
+    /// Prevents registering containers that have moved to another host.
     pub fencing: Fencing,
 }
 
-/// What the store of a host is.
+/// The role of a host's local store.
 #[derive(Debug, Clone)]
 pub enum StoreRole {
-    /// A store by itself, with the data that it has now.
+    /// Standalone, with its current data.
     Standalone,
-    /// A store by itself, with the data that it had before the host joined. A member's data is set aside.
+    /// Standalone, with the data from before the host joined. Member data is archived.
     Restored,
     /// A member of the cluster's store.
     Member(MemberSettings),
-    /// None: the addresses for clients are free for a gateway's relay.
+    /// No store runs, leaving the client ports free for a gateway's relay.
     Stopped,
-    /// The same for a member that was removed: its data is set aside, and the host has what it had before it joined.
+    /// Stopped after removal as a member: the member data is archived and the pre-join data restored.
     Removed,
 }
 
-/// Settings of a member beside those of the process.
+/// Store member settings, in addition to the daemon's flags.
 #[derive(Debug, Clone)]
 pub struct MemberSettings {
-    /// Its name, that of the host.
+    /// Member name, the same as the host name.
     pub name: String,
-    /// The port for other members, on all addresses.
+    /// Raft peer port, bound on all addresses.
     pub port: u16,
     /// The advertised peer URL.
     pub url: String,
-    /// `NAME=URL[,..]` of a cluster that it joins now; `None` for a member that is there.
+    /// `NAME=URL[,..]` of the cluster being joined; `None` for an existing member.
     pub initial_cluster: Option<String>,
-    /// Its certificate, with that of the authority, and its private key.
+    /// PEM file with the host's certificate, the CA certificate and the private key.
     pub identity: PathBuf,
-    /// The authority's certificate.
+    /// CA certificate file.
     pub ca_file: PathBuf,
-    /// The name that certificates of other members have.
+    /// TLS name expected in other members' certificates.
     pub certificate_name: String,
-    /// The authority's private keys.
+    /// File with the CA private keys.
     pub ca_keys_file: PathBuf,
-    /// Votes are given so that their number is odd, while this says so.
+    /// While set, learners are promoted only so as to keep the number of voters odd.
     pub odd_voters: Arc<AtomicBool>,
 }
 
-/// How many members a cluster has: one may be lost of three, two of five. Of two hosts one has a copy without a vote.
+/// Target member count: three tolerate one failure, five tolerate two. With two hosts, the second is a
+/// non-voting learner.
 fn target_member_count(hosts: usize) -> usize {
     match hosts {
         0..=2 => hosts,
@@ -141,12 +144,12 @@ fn target_member_count(hosts: usize) -> usize {
     }
 }
 
-/// How many members are missing, if there are so many.
+/// How many more members the cluster needs, given the current count.
 pub(crate) fn vacancies(view: &View, members: usize) -> usize {
     target_member_count(view.hosts.len()).saturating_sub(members)
 }
 
-/// A gateway has tried to become a member, in vain.
+/// A gateway's failed attempt to become a member.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FailedPromotion {
     at: Instant,
@@ -154,7 +157,7 @@ pub(crate) struct FailedPromotion {
 }
 
 impl FailedPromotion {
-    /// Each attempt may interrupt the gateway's clients, so the pause doubles.
+    /// The backoff doubles, because each attempt may interrupt the gateway's clients.
     pub(crate) fn after(last: Option<Self>) -> Self {
         let backoff = last.map_or(INITIAL_BACKOFF, |last| (last.backoff * 2).min(MAX_BACKOFF));
         Self {
@@ -174,8 +177,8 @@ fn has_failed(view: &View, host: &str) -> bool {
         .is_some_and(|faults| faults.has_failed_as_member)
 }
 
-/// Whether the store of a host should become a member: those that are longest there do. Those that have failed to become one all
-/// try again while there are too few others.
+/// Whether this gateway should become a member. The oldest hosts go first; those that failed before all retry
+/// while there are too few other candidates.
 pub(crate) fn should_be_member(view: &View, own: &str) -> bool {
     let members = view.hosts.values().filter(|host| host.is_member).count();
     let vacancies = vacancies(view, members);
@@ -190,7 +193,7 @@ pub(crate) fn should_be_member(view: &View, own: &str) -> bool {
     next.iter().take(vacancies).any(|(.., id)| *id == own)
 }
 
-/// The silent members that a host may replace: none, unless it is the gateway that is longest there.
+/// The lost members that this host may replace. Empty unless it is the oldest gateway.
 pub(crate) fn replaceable_members<'a>(view: &'a View, own: &str) -> Vec<&'a HostDocument> {
     let gateways = view
         .hosts

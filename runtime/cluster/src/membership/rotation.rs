@@ -1,7 +1,7 @@
-//! What each host does when the cluster's authority is replaced (`docs/adr/0027-secrets-of-a-cluster.md`).
+//! Each host's part in a CA rotation (`docs/adr/0027-secrets-of-a-cluster.md`).
 //!
-//! A phase begins only when all hosts have finished the one before. So at any moment each host trusts what each other one shows, and
-//! an interrupted replacement is simply begun again.
+//! A phase starts only after all hosts have finished the previous one. Hosts therefore always trust each
+//! other's credentials, and an interrupted rotation can simply be restarted.
 
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
@@ -20,20 +20,20 @@ use crate::membership::roles::StoreControl;
 use crate::state::ClusterStore;
 use crate::transport::tls::PeerTransport;
 
-/// After this time the host's member uses the changed files for each new connection.
+/// Time for the local store member to pick up changed certificate files for new connections.
 const RELOAD_DELAY: Duration = Duration::from_millis(300);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Phase {
     /// Accept the new credentials too.
     Trust,
-    /// Show them.
+    /// Present the new credentials.
     Switch,
-    /// Accept no others, and close the connections that may have shown others.
+    /// Accept only the new credentials, and close connections that may have used the old ones.
     Revoke,
 }
 
-/// A request of the host that was asked.
+/// One rotation phase, sent by the host that coordinates the rotation.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct RotationStep {
     pub(crate) phase: Phase,
@@ -47,7 +47,7 @@ pub(crate) struct Rotation {
     pub(crate) store: Arc<ClusterStore>,
     pub(crate) transport: Arc<PeerTransport>,
     pub(crate) store_control: Arc<dyn StoreControl>,
-    /// The hosts' key, as this host sends it.
+    /// The hosts' shared secret, as the header value that this host sends.
     pub(crate) header: Arc<RwLock<HeaderValue>>,
     pub(crate) revoked: watch::Sender<()>,
 }
@@ -60,7 +60,7 @@ pub(crate) fn key_header(key: &str) -> Result<HeaderValue, ClusterError> {
 }
 
 impl Rotation {
-    /// Carries out a step, which may be repeated.
+    /// Applies a rotation step. Idempotent.
     pub(crate) async fn apply(&self, step: &RotationStep) -> Result<(), ClusterError> {
         let _credentials = self.identity.credentials.lock().await;
         self.check_is_latest(step).await?;
@@ -82,12 +82,12 @@ impl Rotation {
             .accept_hosts_keys(own.accepted_keys(), step.phase == Phase::Revoke);
         if step.phase == Phase::Revoke {
             self.revoked.send_replace(());
-            tracing::info!("the cluster has a new authority");
+            tracing::info!("the cluster has a new CA");
         }
         Ok(())
     }
 
-    /// Of two commands the later one wins.
+    /// If two rotations run concurrently, the later one wins.
     async fn check_is_latest(&self, step: &RotationStep) -> Result<(), ClusterError> {
         let quorum = GetOptions {
             quorum: true,
@@ -110,7 +110,7 @@ impl Rotation {
     ) -> Result<(), ClusterError> {
         let dir = &self.identity.dir;
         if dir.path(CA_KEY_FILE).exists() {
-            // Earlier keys stay, for the backups of their time.
+            // Keep earlier keys for decrypting old backups.
             let phase = if *phase == Phase::Trust {
                 Phase::Trust
             } else {
@@ -133,7 +133,7 @@ impl Rotation {
 }
 
 impl Phase {
-    /// Puts a new credential into a list whose first one is shown.
+    /// Applies this phase to a credential list whose first entry is the active one.
     fn apply_to(self, list: &mut Vec<String>, new: &String) {
         if self != Phase::Trust {
             list.retain(|old| self == Phase::Switch && old != new);

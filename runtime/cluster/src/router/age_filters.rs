@@ -1,4 +1,5 @@
-//! The filters `since` and `before` of a container list. They name a container, which only one engine knows.
+//! The `since` and `before` filters of a container list. The router applies them, because only one engine
+//! knows the referenced container.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -11,11 +12,12 @@ use time::format_description::well_known::Rfc3339;
 use super::Router;
 use crate::error::ClusterError;
 
-/// A time of creation, and how that of a listed container compares with it.
+/// A creation time, and the ordering that a listed container must have relative to it.
 pub(super) type AgeFilter = (OffsetDateTime, Ordering);
 
 impl Router {
-    /// Takes both filters out. One whose container does not exist stays, so that the engine rejects it.
+    /// Removes and resolves the `since` and `before` filters. One that names an unknown container is left for
+    /// the engine to reject.
     pub(super) async fn take_age_filters(
         self: &Arc<Self>,
         filters: &mut BTreeMap<String, Vec<String>>,
@@ -37,7 +39,8 @@ impl Router {
         Ok(taken)
     }
 
-    /// The rows of a host that pass. A row has only the second of its creation, so the host is asked where that does not decide.
+    /// Filters a host's containers by creation time. List entries have one-second precision, so ties are
+    /// resolved by inspecting the container.
     pub(super) async fn filter_by_age(
         &self,
         host: &str,
@@ -52,7 +55,7 @@ impl Router {
                     let created = self.created(host, row["Id"].as_str().unwrap_or_default()).await;
                     order = created.ok().flatten().map_or(order, |created| created.cmp(time));
                 }
-                // The store has no time for a container that no engine has listed.
+                // The store has no creation time for a container that no engine has listed.
                 if order != *wanted || row["Created"] == 0 {
                     continue 'rows;
                 }

@@ -1,5 +1,5 @@
-//! Commands that change placed containers. They succeed only once the store has recorded them, so that no move undoes them
-//! and the client's next container finds the name, the ports and the memory free.
+//! Commands that modify cluster containers. They succeed only once the store has recorded the change, so that
+//! a move cannot undo it and the freed name, ports and memory are immediately available.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,22 +22,22 @@ use crate::state::commit::CommitOutcome;
 use crate::state::view::View;
 use crate::transport::http::BufferedResponse;
 
-/// Longest wait for the engine: the client says how long a container may take to stop.
+/// Timeout for engine requests. Very long, because the client chooses the container's stop timeout.
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(86_400);
-/// Longest wait until the store has recorded a command; an election fits in.
+/// How long to wait for the store to record a command. Long enough for a leader election.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long the container's host has to report a change, before this host records or repeats it.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often the engine is asked while its report is awaited.
+/// How often the container is inspected while waiting for its status report.
 const INSPECT_INTERVAL: Duration = Duration::from_millis(250);
-/// Pause after a write that met a concurrent change.
+/// Delay after a write conflict.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 fn respond(response: &BufferedResponse) -> Route {
     Route::Respond(response.status, response.json().unwrap_or_default())
 }
 
-/// The error for a container that is not where the view has it, while the store does not respond.
+/// The error for a container that is missing from its last known host while the store is unavailable.
 fn not_located_error() -> ClusterError {
     ClusterError::unavailable(
         "the container is no longer on its last known host, and the cluster's store has not recorded this command. Repeat it when \
@@ -45,7 +45,7 @@ fn not_located_error() -> ClusterError {
     )
 }
 
-/// Whether a `kill` request ends its container for certain. Other signals are only delivered.
+/// Whether a `kill` request sends SIGKILL, the only signal that is certain to stop the container.
 pub(super) fn is_sigkill(head: &RequestHead) -> bool {
     let signal = head.parameter("signal").unwrap_or_default().to_ascii_uppercase();
     matches!(signal.as_str(), "" | "9" | "KILL" | "SIGKILL")
@@ -56,19 +56,19 @@ impl Router {
         self.store.view.borrow().containers.get(id).cloned()
     }
 
-    /// Whether the cluster may move a host's container, as far as this host can know.
+    /// Whether a host's container is, or might be, managed by the cluster.
     fn is_placed(&self, host: &str, id: &str) -> bool {
         let is_recorded = host == self.identity.id && self.agent.records.get(id).is_some();
         let view = self.store.snapshot();
         if view.containers.contains_key(id) {
             return is_recorded || !is_stray(&view, host, id);
         }
-        // It may be newer than the view.
+        // The container may be newer than the local view.
         let is_unknown = view.listed_on(host).all(|entry| entry.id != id);
         is_recorded || host != self.identity.id && is_unknown
     }
 
-    /// The error for a command that `host` has carried out, and that the store has not recorded.
+    /// The error for a command that `host` executed but the store did not record.
     fn unrecorded_error(&self, host: &str, done: &str) -> ClusterError {
         let view = self.store.view.borrow();
         let host = view.hosts.get(host).map_or("this host", |host| &host.name);
@@ -88,7 +88,7 @@ impl Router {
         }
     }
 
-    /// The view has caught up during a command. That may have reached a copy whose name the cluster had given to a successor.
+    /// Fails if the refreshed view shows that the command went to an old container whose name now belongs to another.
     fn require_not_replaced(&self, reference: &str, id: &str) -> Result<(), ClusterError> {
         let view = self.store.snapshot();
         let has_name = |entry: &Container| {
@@ -102,7 +102,7 @@ impl Router {
         Ok(())
     }
 
-    /// Waits until the store has the container settled on `host` and `is_done`.
+    /// Waits until the store shows the container settled on `host` and `is_done` returns true.
     pub(super) async fn until_recorded(
         &self,
         (host, id): (&str, &str),
@@ -136,7 +136,8 @@ impl Router {
             return Ok(Route::Forward(host, target));
         }
         let (mut status, mut deadline) = (StatusCode::NOT_MODIFIED, None);
-        // A move may start the container after the engine has found it stopped. Then it is stopped again, on its new host.
+        // A move may start the container after the engine reported it stopped. In that case, stop it again on
+        // the new host.
         loop {
             let response = self
                 .engines
@@ -175,7 +176,7 @@ impl Router {
                 .await
                 .unwrap_or_else(|_| Err(self.unrecorded_error(&host, "stopped")))
             {
-                // It has not moved, but was removed.
+                // The container was removed, not moved.
                 Ok(()) if has_left && !status.is_success() => return Ok(respond(&response)),
                 Ok(()) => return Ok(Route::Respond(status, Value::Null)),
                 Err(error) if Instant::now() >= deadline => return Err(error),
@@ -209,7 +210,7 @@ impl Router {
         body: &[u8],
         done: &str,
     ) -> Result<Route, ClusterError> {
-        // The engine has the error message for a body that is no object.
+        // Let the engine produce the error for a body that is not a JSON object.
         let (true, Ok(body @ Value::Object(_))) = (self.is_placed(&host, id), serde_json::from_slice(body))
         else {
             return Ok(Route::Forward(host, target));
@@ -247,7 +248,7 @@ impl Router {
         Ok(respond(&response))
     }
 
-    /// `start` and `restart`. Only a container that the store knows to run fails over.
+    /// Handles `start` and `restart`. Waits for the store, because only containers recorded as running fail over.
     pub(super) async fn start(
         self: &Arc<Self>,
         head: &RequestHead,
@@ -276,7 +277,8 @@ impl Router {
         Ok(respond(&response))
     }
 
-    /// Waits until the store's report agrees with the engine. That is asked again and again: other clients change things too.
+    /// Waits until the stored status matches the engine. Re-inspects repeatedly, because other clients may
+    /// change the container too.
     async fn until_reported(
         &self,
         reference: &str,
@@ -308,13 +310,14 @@ impl Router {
             .unwrap_or_else(|_| Err(self.unrecorded_error(host, done)))
     }
 
-    /// A container that moves, or whose host is silent, is removed in the store; its host removes it when it sees that.
+    /// Removes a container. If it is moving or its host is down, it is removed in the store and its host
+    /// cleans up later.
     pub(super) async fn remove(
         self: &Arc<Self>,
         head: &RequestHead,
         reference: &str,
     ) -> Result<Route, ClusterError> {
-        // An outdated view could take the name for another container, or for none, which is a success to `rm -f`.
+        // A stale view could resolve the name to the wrong container, or to none, which `rm -f` treats as success.
         let here = self.engines.local().container(reference).await.ok().flatten();
         let here = here.filter(|here| !is_short_id(reference) || here.name == format!("/{reference}"));
         if here.is_none_or(|here| self.agent.records.get(&here.id).is_some()) {
@@ -322,7 +325,7 @@ impl Router {
         }
         let (host, id) = self.find_container(reference).await?;
         let target = head.with_segment(1, &id);
-        // With `link` the request removes a link, and no container.
+        // With `link`, the request removes a link rather than a container.
         if !self.is_placed(&host, &id) || head.flag("link") {
             return Ok(Route::Forward(host, target));
         }
@@ -336,7 +339,7 @@ impl Router {
             let host = view.host_name(&host);
             return Err(ClusterError::unavailable(if is_host_down {
                 format!(
-                    "{host} does not answer, and the container may still run there: remove it by force (rm -f), and {host} stops \
+                    "{host} does not respond, and the container may still run there: remove it by force (rm -f), and {host} stops \
                      it when it is back"
                 )
             } else {
@@ -346,11 +349,11 @@ impl Router {
         if is_host_down || is_moving {
             if !self.remove_from_store(&id, head.flag("v")).await {
                 return Err(ClusterError::unavailable(
-                    "the cluster's store does not answer, so the container may or may not be removed: repeat the command",
+                    "the cluster's store does not respond, so the container may or may not be removed: repeat the command",
                 ));
             }
             if !is_host_down {
-                // This only spares the wait for the container's stop timeout.
+                // Best effort: this only avoids waiting for the container's stop timeout.
                 drop(
                     self.engines
                         .send(&host, (Method::DELETE, &target), &Value::Null, RESPONSE_TIMEOUT)
@@ -370,7 +373,7 @@ impl Router {
         Ok(respond(&response))
     }
 
-    /// The engine that the view named no longer has the container. It may run on another host by now.
+    /// Records a removal once the last known host no longer has the container. It may have moved in the meantime.
     async fn record_removal(
         &self,
         head: &RequestHead,
@@ -409,7 +412,7 @@ impl Router {
         })
     }
 
-    /// Removes a container from the store, wherever it is by now; false if that is not confirmed in time.
+    /// Removes a container from the store, whichever host has it. Returns false if not confirmed in time.
     pub(super) async fn remove_from_store(&self, id: &str, with_volumes: bool) -> bool {
         let deadline = Instant::now() + RECORD_TIMEOUT;
         let retiring = async {

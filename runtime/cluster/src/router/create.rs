@@ -1,5 +1,5 @@
-//! New containers at the cluster socket: the request goes to the store, the scheduler finds a host, and the client gets its response
-//! when that host has made the container.
+//! Container creation on the cluster socket: the request is written to the store, the scheduler picks a host,
+//! and the client gets its response once that host has created the container.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,17 +23,17 @@ use crate::state::commit::{CommitOutcome, is_conflict};
 use crate::state::view::View;
 use crate::transport::http::from_value;
 
-/// The longest request: the store takes 1.5 MB, of which quoting it needs a part.
+/// Maximum create request size. The store accepts 1.5 MB, including escaping overhead.
 const MAX_REQUEST_BYTES: usize = 700 << 10;
-/// Longest wait for the store.
+/// Timeout for writing the request to the store.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause after a failed write.
+/// Delay after a failed write.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// Longest wait until a host has begun with the container: the scheduler may have died, and then the host that it chose.
+/// How long to wait for a host to pick up the container. Allows for the scheduler and then its chosen host to fail.
 const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Longest wait until the host has made it: it may have to fetch a large image.
+/// How long to wait for the container to be created, which may include fetching a large image.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(3_600);
-/// Unreachable hosts that one request passes over.
+/// Maximum number of unreachable hosts that one request skips.
 const MAX_SKIPPED_HOSTS: usize = 3;
 
 impl Router {
@@ -42,7 +42,7 @@ impl Router {
         head: &RequestHead,
         body: &[u8],
     ) -> Result<Route, ClusterError> {
-        // This host's engine refuses it in the words that clients look for: they pull an image that is missing.
+        // Let the local engine reject the request, because clients match on its message, e.g. to pull a missing image.
         let local_error = || Ok(Route::Forward(self.identity.id.clone(), head.target.clone()));
         let Ok(body @ Value::Object(_)) = serde_json::from_slice::<Value>(body) else {
             return local_error();
@@ -56,7 +56,7 @@ impl Router {
         let name = head.parameter("name").unwrap_or_default();
         let mut request = parse_create_request(body, &parsed, name.strip_prefix('/').unwrap_or(&name))?;
         let Some((image, source)) = self.pin_image(&parsed.config.image).await? else {
-            // The engine could take the name of a silent host's image for an id.
+            // The engine could mistake the name of an unreachable host's image for an ID prefix.
             if is_short_id(&parsed.config.image) {
                 return Err(ClusterError::NotFound(format!(
                     "No such image: {}:latest",
@@ -97,8 +97,8 @@ impl Router {
         ))
     }
 
-    /// Has a host create the container; returns its id, the host and the engine's warnings. The client's next request needs that
-    /// host, so one that turns out to be unreachable is reported to the scheduler, and the container is placed again.
+    /// Schedules and creates the container; returns its ID, host and warnings. If the chosen host is
+    /// unreachable from here, reports that and reschedules, since the client's next request must reach it.
     async fn schedule_container(
         &self,
         request: &Request,
@@ -136,8 +136,8 @@ impl Router {
             return Err(ClusterError::bad_request(message));
         }
         let (transaction, deadline) = (submit(id, request), Instant::now() + WRITE_TIMEOUT);
-        let mut reason = "no answer in time".to_owned();
-        // The first attempt may have gone to a leader that has died. The id makes it safe to repeat.
+        let mut reason = "no response in time".to_owned();
+        // The first attempt may have gone to a failed leader. The container ID makes retries idempotent.
         while let Ok(written) = timeout_at(deadline, self.store.writer.transaction(&transaction)).await {
             match written {
                 Ok(_) => return Ok(()),
@@ -146,7 +146,7 @@ impl Router {
             }
             sleep(RETRY_INTERVAL).await;
         }
-        // The store may still apply it, when no client waits for the container any more.
+        // The write may still commit after the client has given up, so withdraw the request if it appears.
         let (store, id) = (Arc::clone(&self.store), id.to_owned());
         tokio::spawn(async move {
             if store
@@ -162,7 +162,7 @@ impl Router {
         Err(self.no_quorum_error(&reason).await)
     }
 
-    /// The error for a store that does not respond, with the members that cannot be reached.
+    /// Builds the error for an unavailable store, naming the unreachable members.
     async fn no_quorum_error(&self, reason: &str) -> ClusterError {
         let mut probes = tokio::task::JoinSet::new();
         for member in self.hosts().into_iter().filter(|host| host.is_member) {
@@ -187,7 +187,7 @@ impl Router {
         ))
     }
 
-    /// The host that has made a container, and its warnings.
+    /// Waits until the container is created; returns its host and warnings.
     async fn until_created(&self, id: &str) -> Result<(String, Vec<String>), ClusterError> {
         let mut was_seen = false;
         let mut outcome = |view: &View| {
@@ -199,7 +199,7 @@ impl Router {
             let Some(container) = view.containers.get(id) else {
                 return was_seen.then(|| {
                     Err(ClusterError::unavailable(
-                        "the container was removed while it was being made",
+                        "the container was removed while it was being created",
                     ))
                 });
             };
@@ -219,7 +219,7 @@ impl Router {
             .containers
             .get(id)
             .and_then(|entry| entry.plan.clone());
-        // It is refused if a host is at work.
+        // The withdrawal is rejected if a host is already creating the container.
         let withdrawn = self.store.write_for_client(&withdraw(id)).await;
         if withdrawn == CommitOutcome::Rejected
             && let Some(outcome) = self.store.wait_for_view(CREATE_TIMEOUT, outcome).await
@@ -230,12 +230,12 @@ impl Router {
             .map(|plan| format!(": it {}", plan.waits))
             .filter(|waits| waits != ": it ");
         Err(ClusterError::unavailable(format!(
-            "no host has made the container in time{}",
+            "no host has created the container in time{}",
             waits.unwrap_or_default()
         )))
     }
 
-    /// Networks and volumes that were only names here have gone to the container's host.
+    /// Removes local placeholder networks and volumes after they were created on the container's host.
     async fn remove_placeholders(&self, request: &Request) {
         for pin in request.pins.iter().filter(|pin| pin.is_soft) {
             match &pin.tie {

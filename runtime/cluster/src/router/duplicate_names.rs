@@ -1,4 +1,5 @@
-//! A list shows each container under a name that leads to it, also if a filter hides the one that has its plain name.
+//! Ensures that every listed name resolves to its container, even if a filter hides another container with
+//! the same name.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use super::find::is_stray;
 use super::merge::HostContainers;
 use crate::state::view::View;
 
-/// The ids that the view has for each name.
+/// Maps each container name in the view to the IDs that use it.
 fn ids_by_name(view: &View) -> HashMap<&str, Vec<&str>> {
     let listed = view.hosts.keys().flat_map(|host| view.listed_on(host));
     let listed = listed.filter_map(|one| Some((one.names.first()?.trim_start_matches('/'), &one.id)));
@@ -24,7 +25,8 @@ fn ids_by_name(view: &View) -> HashMap<&str, Vec<&str>> {
 }
 
 impl Router {
-    /// Turns `NAME` into `NAME.HOST` where it means another container, or into the short id if that does too.
+    /// Rewrites `NAME` to `NAME.HOST` if it resolves to another container, or to the short ID if that name is
+    /// taken too.
     pub(super) async fn qualify_names(self: &Arc<Self>, view: &View, lists: &mut [HostContainers<'_>]) {
         let (holders, mut ambiguous) = (ids_by_name(view), Vec::new());
         for HostContainers { host, rows } in lists.iter_mut().filter(|list| list.host.id != self.identity.id)
@@ -60,7 +62,7 @@ impl Router {
         }
     }
 
-    /// The host and the id that each name leads to. They are looked up at once, since a silent host costs a second for each.
+    /// Resolves names to (host, ID) concurrently, since an unreachable host delays each lookup by a second.
     async fn find_all(self: &Arc<Self>, names: HashSet<String>) -> HashMap<String, (String, String)> {
         let mut lookups = JoinSet::new();
         for name in names {

@@ -23,24 +23,23 @@ use super::request_head::RequestHead;
 use super::{Route, Router};
 use crate::error::ClusterError;
 
-/// Events on their way to a client that reads slowly; then the hosts wait.
+/// Events buffered for a slow client before backpressure applies.
 const EVENT_QUEUE_CAPACITY: usize = 64;
-/// Pause before the stream of a host is opened again.
+/// Delay before reconnecting to a host's event stream.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);
-/// The longest event.
 const MAX_EVENT_BYTES: usize = 1 << 20;
 
 impl Router {
-    /// Ends when all hosts have said everything, which they do if the client named an end.
+    /// Streams events until all hosts' streams end, which happens only if the client passed `until`.
     pub(super) async fn events(
         self: &Arc<Self>,
         head: &RequestHead,
         client: &mut UnixStream,
     ) -> io::Result<()> {
         let (sender, mut events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
-        // Dropping it ends the streams.
+        // Dropping the set closes the streams.
         let mut streams = JoinSet::new();
-        // This host's engine validates the request, with an end that does not make it wait.
+        // Let the local engine validate the request, using an `until` in the past so that it returns immediately.
         let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
         let end = head.parameter("until").filter(|until| !until.is_empty());
         let end = end.filter(|until| !until.parse::<f64>().is_ok_and(|until| until > now));
@@ -86,7 +85,7 @@ impl Router {
         }
     }
 
-    /// Follows every host, and those that join before the end.
+    /// Streams events from every host, including those that join later.
     async fn follow_hosts(self: Arc<Self>, head: RequestHead, events: mpsc::Sender<String>) {
         let (mut views, mut streams) = (self.store.view.clone(), JoinSet::new());
         let (mut followed, mut positions) = (BTreeSet::new(), BTreeMap::new());
@@ -98,7 +97,8 @@ impl Router {
                 .into_iter()
                 .filter(|host| followed.insert(host.id.clone()))
             {
-                // A host that is noticed late has had events meanwhile. One that joins again has another id, and resumes.
+                // A host discovered late must replay the events since the start. A rejoined host has a new ID
+                // and resumes by name.
                 let since = Arc::clone(
                     positions
                         .entry(host.name.clone())
@@ -131,7 +131,7 @@ impl Router {
     ) {
         loop {
             let lease = self.store.view.borrow().leases.get(&host.id).cloned();
-            // The connection to a host that has lost power stays silent. Its next process has another lease.
+            // A connection to a host that lost power just hangs, so detect the restart by its new lease value.
             let restarted = self.store.wait_for_view(Duration::MAX, |view| {
                 let is_new = view
                     .leases
@@ -142,7 +142,7 @@ impl Router {
             });
             tokio::select! {
                 result = self.listen(&host, &target, &events, &since) => if let Err(error) = result {
-                    tracing::debug!(host = host.name, reason = %error, "the events of a host are missing");
+                    tracing::debug!(host = host.name, reason = %error, "event stream from a host failed");
                 },
                 _ = restarted, if !time_left(&head).is_zero() => {}
             }
@@ -161,14 +161,14 @@ impl Router {
         events: &mpsc::Sender<String>,
         since: &ResumePoint,
     ) -> Result<(), ClusterError> {
-        let failed = |error: hyper::Error| ClusterError::internal("hearing of events", &error);
+        let failed = |error: hyper::Error| ClusterError::internal("reading events", &error);
         let engine = self.engines.connect(&host.id).await?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(engine)).await.map_err(failed)?;
         let mut tasks = JoinSet::new();
         tasks.spawn(async move { drop(connection.await) });
         let request = Request::builder().uri(target).header(header::HOST, "berth");
         let request = request.body(Empty::<Bytes>::new());
-        let request = request.map_err(|error| ClusterError::internal("asking for events", &error))?;
+        let request = request.map_err(|error| ClusterError::internal("requesting events", &error))?;
         let mut body = sender.send_request(request).await.map_err(failed)?.into_body();
         let mut buffer = Vec::new();
         while let Some(frame) = body.frame().await {
@@ -187,14 +187,14 @@ impl Router {
                 since.0.store(time.saturating_add(1), Ordering::Relaxed);
             }
             if buffer.len() > MAX_EVENT_BYTES {
-                return Err(ClusterError::unavailable("an event has no end"));
+                return Err(ClusterError::unavailable("event exceeds the size limit"));
             }
         }
         Ok(())
     }
 }
 
-/// How long it is until the end that the client has named.
+/// Time remaining until the request's `until` parameter.
 fn time_left(head: &RequestHead) -> Duration {
     let Some(until) = head.parameter("until").filter(|until| !until.is_empty()) else {
         return Duration::MAX;
@@ -219,7 +219,7 @@ impl ResumePoint {
     }
 }
 
-/// An event with the name of its host, as classic Swarm had it, and its time in nanoseconds.
+/// Adds the `node.name` attribute to an event, as in classic Swarm. Also returns its time in nanoseconds.
 fn with_node_name(line: &[u8], host: &str) -> Option<(String, u64)> {
     let mut event: Value = serde_json::from_slice(line).ok()?;
     if let Some(attributes) = event["Actor"]["Attributes"].as_object_mut() {

@@ -1,6 +1,7 @@
-//! The filters of a container list, for rows that come from the store because their engine does not respond. Pure.
+//! Evaluates container list filters on stored entries, for hosts whose engine does not respond.
 //!
-//! A filter that a row cannot decide does not match: scripts pass such lists to `docker rm -f`.
+//! A filter that cannot be evaluated on a stored entry does not match, because scripts pass such lists to
+//! `docker rm -f`.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,7 @@ use serde_json::Value;
 use super::short_ids::UNIQUE_DIGITS;
 use crate::agent::images::familiar_name;
 
-/// The parameter `filters`, in either of the two forms that clients use.
+/// Parses the `filters` parameter, in either the map or the list form.
 pub(crate) fn parse(text: &str) -> Option<BTreeMap<String, Vec<String>>> {
     let read: BTreeMap<String, Value> = serde_json::from_str(text).ok()?;
     let values = |value: Value| match value {
@@ -25,7 +26,7 @@ pub(crate) fn parse(text: &str) -> Option<BTreeMap<String, Vec<String>>> {
     )
 }
 
-/// Whether a list with these filters has the row. Without `all` it has only containers that run.
+/// Whether a list entry matches the filters. Without `all`, only running containers match.
 pub(super) fn matches(row: &Value, all: bool, filters: &BTreeMap<String, Vec<String>>) -> bool {
     let is_running = matches!(row["State"].as_str(), Some("running" | "paused" | "restarting"));
     (all || is_running || filters.contains_key("status"))

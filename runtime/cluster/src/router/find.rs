@@ -1,4 +1,4 @@
-//! Which host has what a request names.
+//! Finds the host that has a given container, exec instance or network.
 
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -15,12 +15,12 @@ use crate::state::view::View;
 use crate::transport::http::encode;
 use crate::transport::tls::CONNECT_TIMEOUT;
 
-/// How many execs the router remembers the host of; beyond that all are forgotten, and looked up again.
+/// Size limit of the exec-to-host cache, which is cleared when full.
 const MAX_EXECS: usize = 10_000;
-/// Longest wait for a container that is on its way to another host.
+/// How long to wait for a moving container to reach its new host.
 const MOVE_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Whether a container is the one that is meant, and how surely: by its name, by its whole id, or by the beginning of that.
+/// Whether `reference` matches a container by name, `NAME.HOST`, ID or a sufficiently long ID prefix.
 fn matches_reference<'a>(
     id: &str,
     names: impl IntoIterator<Item = &'a str>,
@@ -36,8 +36,8 @@ fn matches_reference<'a>(
         || reference.len() >= UNIQUE_DIGITS && id.starts_with(reference)
 }
 
-/// Whether a host has a container under the id of one that the cluster has elsewhere: it kept that when it left the cluster, and has
-/// joined again. Such a container belongs to the host's own socket.
+/// Whether the host has a stray: a leftover from before it left and rejoined, with the same ID as a cluster
+/// container on another host. Strays count as local containers.
 pub(super) fn is_stray(view: &View, host: &str, id: &str) -> bool {
     let is_elsewhere = |entry: &Container| entry.is_settled() && entry.host() != Some(host);
     is_reported_stray(view, host, id)
@@ -46,7 +46,8 @@ pub(super) fn is_stray(view: &View, host: &str, id: &str) -> bool {
             && view.is_ready(host)
 }
 
-/// Whether the host has said so. That holds also while it is silent, or the successor moves.
+/// Whether the host itself reported the container as a stray. This stays valid while the host is down or the
+/// replacement is moving.
 pub(super) fn is_reported_stray(view: &View, host: &str, id: &str) -> bool {
     view.faults
         .get(host)
@@ -57,13 +58,13 @@ pub(super) fn is_reported_stray(view: &View, host: &str, id: &str) -> bool {
             .is_some_and(|entry| entry.instance_host() != Some(host))
 }
 
-/// What an engine says about a container that the view has under a name. The view may be out of date.
+/// Result of verifying a container name from the possibly stale view against the engine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum NameCheck {
-    /// It agrees, or does not respond.
+    /// The engine confirms the name, or does not respond.
     Accepted,
     Renamed,
-    /// A successor may have the name.
+    /// The container is gone, and a replacement may have its name.
     Missing,
 }
 
@@ -88,8 +89,9 @@ pub(super) fn require_unshared_id(view: &View, reference: &str) -> Result<(), Cl
     }
 }
 
-/// Chooses among the containers that engines have under a name. The one that the view means and its engine is `missing` may have
-/// moved, or its removal may be unrecorded. It gives way only to a successor, never to a namesake that was there before.
+/// Picks among the containers that engines report under `name`. `missing` is the view's match that its engine
+/// no longer has (moved, or removed but not recorded); only a new replacement overrides it, never an older
+/// container of the same name.
 fn choose_container(
     view: &View,
     name: &str,
@@ -127,8 +129,8 @@ impl Router {
         found
     }
 
-    /// The same without short ids. One of this host comes first, unless the cluster has replaced it; then the cluster's
-    /// containers, then those that hosts have reported as their own, and at last the hosts are asked.
+    /// Resolves a reference without short IDs. Order: local containers that are not superseded, cluster
+    /// containers, other hosts' reported local containers, then a query to each host.
     async fn find_exact(self: &Arc<Self>, reference: &str) -> Result<(String, String), ClusterError> {
         let target = format!("/containers/{}/json", encode(reference));
         let id_of = |response: &crate::transport::http::BufferedResponse| {
@@ -170,16 +172,17 @@ impl Router {
         if let Some(found) = choose_container(&view, reference, missing, holders) {
             return Ok(found);
         }
-        // Without the list of hosts, none of the others was asked.
+        // If the view has not synced, no other host was queried.
         self.store.require_synced()?;
-        // In the engine's own words, which clients look for.
+        // Use the engine's error message, which clients match on.
         Err(own
             .error_for_status()
             .err()
             .unwrap_or_else(|| ClusterError::NotFound(format!("No such container: {reference}"))))
     }
 
-    /// A container that has this very name comes before `NAME.HOST` and ids. `here` is the id of a replaced copy on this host.
+    /// Looks up a reference in the view. An exact name beats `NAME.HOST` and IDs. `here` is the ID of a
+    /// superseded local instance.
     async fn find_in_view(
         &self,
         view: &View,
@@ -213,7 +216,7 @@ impl Router {
         None
     }
 
-    /// Asks the engine of `HOST` for `NAME.HOST`.
+    /// Resolves `NAME.HOST` by querying that host's engine.
     async fn query_named_host(&self, view: &View, reference: &str) -> Option<(String, String)> {
         let (host, name) = view.hosts.values().find_map(|host| {
             let name = reference.trim_start_matches('/').strip_suffix(&host.name)?;
@@ -221,7 +224,7 @@ impl Router {
         })?;
         let inspected = timeout(CONNECT_TIMEOUT, self.engines.on(host).container(name)).await;
         let inspected = inspected.ok()?.ok()??;
-        // The view decides which instance of a placed container counts.
+        // The view decides which instance of a cluster container is current.
         let is_elsewhere = view
             .containers
             .get(&inspected.id)
@@ -244,13 +247,13 @@ impl Router {
         };
         match inspected {
             Ok(Ok(Some(inspected))) if !is_match(&inspected.name) => NameCheck::Renamed,
-            // One that moves keeps its name, though a host's own socket may have a namesake.
+            // A moving container keeps its name, even if a non-cluster container has the same one.
             Ok(Ok(None)) if view.containers.get(id).is_none_or(Container::is_settled) => NameCheck::Missing,
             _ => NameCheck::Accepted,
         }
     }
 
-    /// The host that has one of the cluster's containers, after a short wait for one that moves.
+    /// The host of a cluster container. Waits briefly if the container is moving.
     async fn host_of(&self, id: &str) -> Option<String> {
         let has_arrived = |view: &View| {
             view.containers.get(id).is_none_or(|entry| {
@@ -264,7 +267,7 @@ impl Router {
         view.containers.get(id)?.active_host().map(str::to_owned)
     }
 
-    /// The host and the id of the container of another host's own socket that is meant: the oldest of several.
+    /// Finds a non-cluster container in other hosts' status reports; returns its host and ID. The oldest match wins.
     pub(super) fn find_in_reports(
         &self,
         reference: &str,
@@ -283,7 +286,7 @@ impl Router {
                 ) && predicate(entry)
             })
             .filter(|(host, entry)| {
-                // A report may be old, so a stray counts only under its name with that of its host.
+                // Reports may be stale, so a stray container matches only as `NAME.HOST`.
                 let is_stray =
                     reference.ends_with(&format!(".{}", host.name)) && is_stray(&view, &host.id, &entry.id);
                 is_stray
@@ -306,7 +309,7 @@ impl Router {
         found.map(|(host, _)| host.id.clone())
     }
 
-    /// The host of a process that was added to a container.
+    /// Finds the host of an exec instance.
     pub(super) async fn find_exec(self: &Arc<Self>, id: &str) -> Result<String, ClusterError> {
         let known = self
             .execs
@@ -327,7 +330,7 @@ impl Router {
         } else {
             self.find_other_host(&target).await
         };
-        // This host says in its own words that there is none.
+        // Let the local engine produce the not-found error.
         let Some(host) = host else {
             return Ok(self.identity.id.clone());
         };
@@ -339,7 +342,7 @@ impl Router {
         Ok(host)
     }
 
-    /// The host that has a network of this name: this one, if it does.
+    /// Finds a host with a network of this name, preferring the local host.
     pub(super) async fn find_network(self: &Arc<Self>, name: &str) -> String {
         let target = format!("/networks/{}", encode(name));
         let own = self

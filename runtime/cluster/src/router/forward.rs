@@ -1,4 +1,4 @@
-//! Forwards a client's connection to an engine, byte by byte.
+//! Proxies a client connection to an engine as raw bytes.
 
 use std::io;
 use std::os::fd::AsFd as _;
@@ -15,13 +15,13 @@ use tokio::time::{Instant, sleep};
 use super::request_head::RequestHead;
 use crate::transport::tls::Duplex;
 
-/// How often a silent client is checked for having disconnected.
+/// How often an idle client is checked for a disconnect.
 const DISCONNECT_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a client may take to read the head of an upgrade response; then the stream follows anyway.
+/// How long a client may take to read the headers of an upgrade response before the stream is sent anyway.
 const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often that is checked.
+/// How often to check whether the client has read the headers.
 const HEADER_POLL_INTERVAL: Duration = Duration::from_millis(1);
-/// A longer response head is forwarded like any other bytes.
+/// Response headers beyond this size are forwarded as plain bytes.
 const MAX_HEADER_BYTES: u64 = 64 << 10;
 const BUFFER_BYTES: usize = 32 << 10;
 const LAST_CHUNK: &[u8] = b"0\r\n\r\n";
@@ -40,7 +40,7 @@ pub(super) async fn forward(
         let upload = async {
             copy(&mut from_client, &mut to_engine).await?;
             to_engine.shutdown().await?;
-            // The process may never write again, which would show that the client is gone.
+            // Poll for a disconnect, because the container may never write again and trigger EPIPE.
             disconnected.await;
             Err::<(), _>(io::Error::from(io::ErrorKind::BrokenPipe))
         };
@@ -52,7 +52,8 @@ pub(super) async fn forward(
     }
 }
 
-/// Forwards a request that was read whole, and its response. True if the client can tell where that has ended, and may send another.
+/// Forwards a fully read request and its response. Returns whether the response was complete and delimited,
+/// so that the connection can be reused.
 pub(super) async fn exchange(
     client: &mut UnixStream,
     mut engine: Box<dyn Duplex>,
@@ -88,7 +89,7 @@ pub(super) async fn exchange(
         let kept =
             lines().filter(|line| !(is_delimited && line.to_ascii_lowercase().starts_with(b"connection:")));
         client.write_all(&kept.collect::<Vec<_>>().concat()).await?;
-        // The engine closes its connection after the response, also when it dies in the middle.
+        // EOF does not prove that the response is complete: the engine may have died midway.
         let (mut count, mut tail) = (0, Vec::new());
         while length != Some(count) {
             let bytes = engine.fill_buf().await?;
@@ -116,8 +117,8 @@ async fn read_headers(engine: &mut BufReader<impl AsyncRead + Unpin>) -> io::Res
     Ok(head)
 }
 
-/// Forwards an upgrade response. The stream follows only when the client has read the head: docker-py reads ahead, and drops
-/// the output that arrives together with the head. The engine does the same, but its client is this relay.
+/// Forwards an upgrade response, holding the stream back until the client has read the headers: docker-py
+/// reads ahead and drops output that arrives with them. The engine's own such wait only covers this proxy.
 async fn forward_upgrade_response(
     engine: impl AsyncRead + Unpin,
     mut client: WriteHalf<'_>,
@@ -133,7 +134,7 @@ async fn forward_upgrade_response(
     client.shutdown().await
 }
 
-/// Resolves when a client has closed its connection in both directions. One that has closed its input may still read.
+/// Resolves when the client has fully closed its connection. A half-closed client may still be reading.
 pub(super) fn disconnected(client: &UnixStream) -> io::Result<impl Future<Output = ()> + use<>> {
     let client = UnixStream::from_std(client.as_fd().try_clone_to_owned()?.into())?;
     Ok(async move {

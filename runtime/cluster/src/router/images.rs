@@ -1,4 +1,4 @@
-//! Images belong to their hosts. A request about one goes to a host that has it, and a removal to all of them.
+//! Image routing. Images are per host: a request goes to a host that has the image, and a removal to all of them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,12 +16,12 @@ use crate::error::ClusterError;
 use crate::transport::engines::LOCAL_TIMEOUT;
 use crate::transport::http::{BufferedResponse, encode, from_value, image_path};
 
-/// When an image got the name by which it was inspected.
+/// When the image was last tagged.
 fn last_tag_time(image: &ImageInspect) -> Option<OffsetDateTime> {
     OffsetDateTime::parse(&image.metadata.last_tag_time, &Rfc3339).ok()
 }
 
-/// A name as engines list it, without its tag.
+/// The normalized repository name, without the tag.
 fn repository(name: &str) -> String {
     familiar_name(name)
         .rsplit_once(':')
@@ -31,7 +31,7 @@ fn repository(name: &str) -> String {
 }
 
 impl Router {
-    /// The exact reference to the image of a request, and the request's target with it.
+    /// Expands a short image ID; returns the exact reference and the rewritten request target.
     pub(super) async fn image_target(
         self: &Arc<Self>,
         head: &RequestHead,
@@ -45,7 +45,7 @@ impl Router {
         Ok((exact, target))
     }
 
-    /// Placement copies images, so that a client would not know on how many hosts it has to remove one.
+    /// Removes an image from all hosts, since the scheduler copies images without the client's knowledge.
     pub(super) async fn remove_image(
         self: &Arc<Self>,
         head: &RequestHead,
@@ -68,7 +68,8 @@ impl Router {
                 Some((host, image))
             })
             .collect();
-        // The name must not fall back to an older image that a host refuses to remove, so the current one goes last.
+        // Remove the current image last, so that the name cannot fall back to an older image that a host
+        // refuses to remove.
         let current = holders
             .iter()
             .max_by_key(|(_, image)| last_tag_time(image))
@@ -98,7 +99,7 @@ impl Router {
                 }
             }
         }
-        // This host's engine says that there is none.
+        // Let the local engine produce the not-found error.
         let Some(mut removed) = removed else {
             return Ok(Route::Forward(self.identity.id.clone(), target));
         };
@@ -129,7 +130,8 @@ impl Router {
             .any(|(_, response)| response.as_ref().is_ok_and(|entry| entry.status.is_success()))
     }
 
-    /// Placement copies an image without its name if that means another image on the host. An engine keeps one that is in use.
+    /// Removes untagged copies of an image, which the scheduler creates when the tag is taken on a host.
+    /// Engines keep those in use.
     async fn remove_untagged_copies(&self, id: &str) {
         let view = self.store.snapshot();
         let mut requests = view
@@ -156,7 +158,7 @@ impl Router {
         }
     }
 
-    /// `docker push`, which has the tag in a parameter. Without one it means all tags of the repository.
+    /// Handles `docker push`. The tag is a query parameter; without it, all tags of the repository are pushed.
     pub(super) async fn push_image(
         self: &Arc<Self>,
         head: &RequestHead,
@@ -189,7 +191,7 @@ impl Router {
         let mut images = Vec::new();
         for name in head.parameters("names").collect::<Vec<_>>() {
             let Some((host, image)) = self.current_image(&name).await? else {
-                // This host's engine says that there is none.
+                // Let the local engine produce the not-found error.
                 let target = format!("/images/get?names={}", encode(&self.exact_image(&name).await?));
                 return Ok(Route::Forward(self.identity.id.clone(), target));
             };
@@ -198,8 +200,8 @@ impl Router {
         self.route_to_host_with_all(head, &images, "save").await
     }
 
-    /// One host handles a request about several images, each with its name, a host and its id. So each name has to mean there what
-    /// it means in the cluster.
+    /// Routes a multi-image request to one host on which every name resolves to the cluster's current image.
+    /// `images` holds (name, host, ID).
     async fn route_to_host_with_all(
         &self,
         head: &RequestHead,
@@ -246,8 +248,7 @@ impl Router {
         Ok(Some(image.id))
     }
 
-    /// The image that a name means, and a host that has it: of the images with that name on the hosts that respond, the one that
-    /// was tagged last.
+    /// Resolves an image name to the most recently tagged match among reachable hosts, and a host that has it.
     pub(super) async fn current_image(
         self: &Arc<Self>,
         name: &str,
@@ -257,7 +258,7 @@ impl Router {
         let holders = self.locate_object(&target, |_| false).await?;
         let mut images: Vec<(String, ImageInspect)> = holders.into_iter().filter_map(read).collect();
         if let Some((_, own)) = images.first().filter(|(host, _)| *host == self.identity.id) {
-            // Other hosts are asked only if one has reported another image under one of its names.
+            // Query other hosts only if one has reported a different image under one of these tags.
             let view = self.store.snapshot();
             let with_same_tag = |host: &str| {
                 let status = view
@@ -284,7 +285,8 @@ impl Router {
                 ))
             }));
         }
-        // A name may stand for one image for each architecture. That of the first host counts: this one, if it has the name.
+        // A name may refer to one image per architecture. Use the first host's architecture, which is the
+        // local one if it has the name.
         let architecture = images.first().map(|(_, image)| image.architecture.clone());
         images.retain(|(_, image)| Some(&image.architecture) == architecture.as_ref());
         let latest = images

@@ -18,17 +18,17 @@ use crate::error::ClusterError;
 use crate::state::view::View;
 use crate::transport::http::BufferedResponse;
 
-/// Longest wait for what one host has to say of one container.
+/// Timeout for inspecting a container on its host.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The engine rejects filters that cannot be read.
+/// Parses the request's filters. Invalid ones are left for the engine to reject.
 fn filters(head: &RequestHead) -> BTreeMap<String, Vec<String>> {
     head.parameter("filters")
         .and_then(|text| parse(&text))
         .unwrap_or_default()
 }
 
-/// Takes out the filters that engines do not know: classic Swarm's `node`, and the label that this socket adds.
+/// Extracts the filters that engines do not know: classic Swarm's `node`, and the host label that the router adds.
 fn take_host_filters(filters: &mut BTreeMap<String, Vec<String>>) -> impl Fn(&HostDocument) -> bool + use<> {
     let nodes = filters.remove("node").unwrap_or_default();
     let labels = filters.remove("label").unwrap_or_default().into_iter();
@@ -49,7 +49,7 @@ pub(super) fn has_node_filter(head: &RequestHead) -> bool {
     filters(head).contains_key("node")
 }
 
-/// The row of a placed container that no engine has listed.
+/// Builds a list entry for a cluster container that no engine has listed.
 fn row_of(id: &str, entry: &Container, status: &str) -> Option<Value> {
     let request = entry.request.as_ref()?;
     Some(json!({
@@ -59,7 +59,7 @@ fn row_of(id: &str, entry: &Container, status: &str) -> Option<Value> {
     }))
 }
 
-/// Rows for the placed containers that no engine has, because `host` has taken them over and not created them. They hold their names.
+/// List entries for containers that `host` has taken over but not created yet. Their names are still reserved.
 fn uncreated_rows(view: &View, host: &str) -> Vec<Value> {
     let rows = view.containers.iter().filter_map(|(id, entry)| {
         entry.report.as_ref().filter(|report| {
@@ -76,7 +76,7 @@ fn uncreated_rows(view: &View, host: &str) -> Vec<Value> {
     rows.collect()
 }
 
-/// The containers of a host as the store has them. It records a command before the host's status has it.
+/// A host's containers according to the store. Container records override the host status, which lags behind them.
 fn last_reported(view: &View, host: &str) -> Vec<Value> {
     let mut rows: Vec<Value> = view.listed_on(host).map(|container| json!(container)).collect();
     let is_created = |entry: &Container| entry.report.as_ref().is_some_and(|report| report.is_created);
@@ -119,7 +119,7 @@ fn rows(response: &BufferedResponse) -> Vec<Value> {
     response.json().unwrap_or_default()
 }
 
-/// The cluster has removed a host's copy of a container, or another host has taken over.
+/// Whether the host's instance of a container was evicted, or another host has taken over.
 fn is_replaced(view: &View, host: &str, id: &str) -> bool {
     match view.containers.get(id) {
         Some(container) => container.active_host().is_some_and(|active| active != host),
@@ -142,7 +142,7 @@ impl Router {
             forwarded.target = head.with_parameter("filters", if filters.is_empty() { "" } else { &others });
         }
         if limit.is_some() && !ages.is_empty() {
-            // The limit counts what has passed the filters.
+            // The limit applies after the `since` and `before` filters.
             forwarded.target = forwarded.with_parameter("limit", &i32::MAX.to_string());
         }
         let before = self.store.snapshot();
@@ -160,7 +160,7 @@ impl Router {
             };
             rows.retain(|row| {
                 let id = row["Id"].as_str().unwrap_or_default();
-                // The instance of a move that ended during this request is no stray.
+                // Do not mistake a move that finished during this request for a stray container.
                 let is_stray =
                     response.is_ok() && [&before, &view].iter().all(|view| is_stray(view, &host.id, id));
                 is_stray || is_reported_stray(&view, &host.id, id) || !is_replaced(&view, &host.id, id)
@@ -198,7 +198,7 @@ impl Router {
         rows
     }
 
-    /// What the engine says of a container, with its host as classic Swarm had it.
+    /// Inspects a container and adds the `Node` field, as in classic Swarm.
     pub(super) async fn inspect(
         self: &Arc<Self>,
         head: &RequestHead,
@@ -223,7 +223,7 @@ impl Router {
         Ok(Route::Respond(response.status, document))
     }
 
-    /// Sums of all hosts.
+    /// Handles `docker info` with totals over all hosts.
     pub(super) async fn info(self: &Arc<Self>, head: &RequestHead) -> Result<Route, ClusterError> {
         let responses = self.query_all_hosts(&head.target).await;
         if let Some(error) = local_error(&responses) {
@@ -285,7 +285,8 @@ impl Router {
             Err(error) => return Ok(error),
         };
         if filters(head).contains_key("dangling") {
-            // A host that keeps an image ready has no name for it, and `rmi` of its id would take the named one too.
+            // A prefetched image is untagged on its host. Do not list it as dangling, because `rmi` by ID
+            // would remove the tagged one too.
             let has_tag = |image: &Value| {
                 image["RepoTags"][0]
                     .as_str()
@@ -306,7 +307,7 @@ impl Router {
         Route::json(&images)
     }
 
-    /// Each host has the same three networks of its own: those of the host that was asked stand for all.
+    /// Lists networks. Every host has `bridge`, `host` and `none`, so only the local ones are shown.
     pub(super) async fn networks(self: &Arc<Self>, head: &RequestHead) -> Result<Route, ClusterError> {
         match self.list_on_all_hosts(head, rows).await {
             Ok(networks) => {
@@ -333,7 +334,8 @@ impl Router {
         match self.list_on_all_hosts(head, list).await {
             Ok(mut volumes) => {
                 if !filters(head).is_empty() {
-                    // `rm` of a twin's name takes this host's volume, which has to pass the filters itself.
+                    // `volume rm` of a duplicated name removes the local volume, so list the name only if
+                    // that one matches the filters.
                     let own = self.engines.local().volume_names().await?;
                     let own: HashSet<&str> = own.iter().map(String::as_str).collect();
                     for others in volumes.iter_mut().skip(1) {
@@ -348,7 +350,7 @@ impl Router {
         }
     }
 
-    /// What the images, containers and volumes of all hosts take: each host has its own copy.
+    /// Total disk usage of images, containers and volumes, counting every host's copy.
     pub(super) async fn disk_usage(self: &Arc<Self>, head: &RequestHead) -> Result<Route, ClusterError> {
         let responses = self.query_all_hosts(&head.target).await;
         if let Some(error) = local_error(&responses) {
@@ -361,7 +363,7 @@ impl Router {
         Route::json(&merge::sum(documents.collect()))
     }
 
-    /// A prune names one host: an object that is unused there may be the last one of its kind in the cluster.
+    /// A prune must name one host, because an object unused there may be the cluster's only copy.
     pub(super) fn prune(&self, head: &RequestHead) -> Result<Route, ClusterError> {
         let mut filters = filters(head);
         let nodes = filters.remove("node").unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Lists of several hosts become one. Pure.
+//! Pure functions that merge list responses from several hosts.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -7,17 +7,17 @@ use serde_json::{Value, json};
 
 use crate::state::view::View;
 
-/// The label that names the host of a container in a list.
+/// Label added to each listed container to identify its host.
 pub(super) const HOST_LABEL: &str = "berth.host";
 
-/// A host's response, or its last report.
+/// One host's container list, from its response or its last status report.
 pub(super) struct HostContainers<'a> {
     pub(super) host: &'a HostDocument,
     pub(super) rows: Vec<Value>,
 }
 
-/// Containers of all hosts, the newest first. The first list is that of the host that was asked: its containers keep their names; of
-/// others that have the same name the placed or else the oldest one does, and the next ones have that of their host behind theirs.
+/// Merges container lists, newest first. The first list is the local host's. On a name clash the local
+/// container keeps the name, else the cluster-managed one, else the oldest; the others become `NAME.HOST`.
 pub(super) fn containers(
     mut lists: Vec<HostContainers<'_>>,
     view: &View,
@@ -76,7 +76,7 @@ fn names_of(row: &Value) -> impl Iterator<Item = &str> {
         .filter_map(Value::as_str)
 }
 
-/// Says where a container is: for people in its status, before what that has in brackets at its end; for programs by a label.
+/// Adds the host name to a list entry: as a label, and in the status text before any trailing parentheses.
 fn add_host_name(row: &mut Value, host: &str) {
     row["Labels"][HOST_LABEL] = json!(host);
     let status = row["Status"].as_str().unwrap_or_default();
@@ -89,12 +89,12 @@ fn add_host_name(row: &mut Value, host: &str) {
     }
 }
 
-/// A port of every address of a host is reached at the address of that host from elsewhere.
+/// Replaces wildcard IPs in a list entry's ports with the host's address.
 fn rewrite_port_ips(row: &mut Value, address: &str) {
     replace_wildcards(row.get_mut("Ports"), "IP", address);
 }
 
-/// The same for the document of `inspect`, which `docker port` reads.
+/// Replaces wildcard IPs in the port bindings of `inspect` output, which `docker port` reads.
 pub(super) fn rewrite_binding_ips(document: &mut Value, address: &str) {
     let ports = document
         .pointer_mut("/NetworkSettings/Ports")
@@ -113,7 +113,7 @@ fn replace_wildcards(ports: Option<&mut Value>, field: &str, address: &str) {
             port[field] = json!(address);
         }
     }
-    // What was there for both families is there twice now.
+    // The IPv4 and IPv6 wildcard entries are now duplicates.
     let mut seen: Vec<Value> = Vec::new();
     ports.retain(|port| {
         let is_new = !seen.contains(port);
@@ -122,7 +122,7 @@ fn replace_wildcards(ports: Option<&mut Value>, field: &str, address: &str) {
     });
 }
 
-/// Documents of all hosts, each once.
+/// Concatenates the hosts' lists, deduplicated by the field `by`.
 pub(super) fn dedup_by_field(lists: Vec<Vec<Value>>, by: &str) -> Vec<Value> {
     let mut seen = HashSet::new();
     let all = lists.into_iter().flatten();
@@ -130,7 +130,7 @@ pub(super) fn dedup_by_field(lists: Vec<Vec<Value>>, by: &str) -> Vec<Value> {
         .collect()
 }
 
-/// Images of all hosts, each once and with all its names: a host that only keeps one ready has none for it.
+/// Merges image lists by ID and combines their tags, since a prefetched copy has none.
 pub(super) fn images(lists: Vec<Vec<Value>>) -> Vec<Value> {
     let mut names: BTreeMap<(String, &str), Vec<Value>> = BTreeMap::new();
     for image in lists.iter().flatten() {
@@ -157,7 +157,7 @@ pub(super) fn images(lists: Vec<Vec<Value>>) -> Vec<Value> {
     all
 }
 
-/// One document of several of one form: numbers are added, and lists follow each other.
+/// Merges JSON objects of the same shape by adding numbers and concatenating arrays.
 pub(super) fn sum(documents: Vec<Value>) -> Value {
     let add = |sum: Value, next: Value| match (sum, next) {
         (Value::Object(mut sum), Value::Object(next)) => {
@@ -186,7 +186,7 @@ fn add_values(before: Value, value: Value) -> Value {
     }
 }
 
-/// What classic Swarm said about its hosts in `docker info`, which shows it.
+/// Builds the per-host `SystemStatus` section of `docker info`, as in classic Swarm.
 pub(super) fn system_status(view: &View, hosts: &[(&HostDocument, Result<&Value, String>)]) -> Value {
     let reserved = berth_scheduler::reserved_by_host(view);
     let mut lines = vec![

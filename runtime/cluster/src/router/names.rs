@@ -1,4 +1,5 @@
-//! A name is given once at the cluster socket. The scheduler sees to that for new containers; a rename holds the name meanwhile.
+//! Container names are unique at the cluster socket. The scheduler enforces this for new containers, and a
+//! rename reserves the name while it runs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,16 +18,16 @@ use crate::state::view::View;
 use crate::transport::engines::LOCAL_TIMEOUT;
 use crate::transport::http::encode;
 
-/// Seconds that a name is kept for a rename, should this host fall silent meanwhile.
+/// TTL of a name reservation, in case this host fails during the rename.
 const NAME_CLAIM_TTL_SECS: u64 = 30;
-/// Longest wait until the cluster has heard that a container was removed or renamed.
+/// How long to wait for the view to show a removal or rename.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn conflict(name: &str, holder: &str) -> ClusterError {
     ClusterError::Conflict(berth_scheduler::Rejection::name_in_use(name, holder))
 }
 
-/// The cluster's container of this name. Of several requests for it, the oldest gets it.
+/// Finds the cluster container with this name. Among pending requests, the oldest wins.
 fn find_by_name<'a>(view: &'a View, name: &str) -> Option<(&'a String, &'a berth_scheduler::Container)> {
     view.containers
         .iter()
@@ -40,7 +41,8 @@ fn find_by_name<'a>(view: &'a View, name: &str) -> Option<(&'a String, &'a berth
 }
 
 impl Router {
-    /// Refuses a name that a container has, other than `but`. The host of that container is asked: it may have been removed just now.
+    /// Rejects a name used by any container but `except`. Confirms with that container's host, since it may
+    /// have just been removed.
     pub(super) async fn check_name(
         self: &Arc<Self>,
         name: &str,
@@ -111,7 +113,7 @@ impl Router {
                 .chars()
                 .all(|ch| ch.is_ascii_alphanumeric() || "_.-".contains(ch))
         {
-            // The engine refuses it in its own words.
+            // Let the engine produce the error for an invalid name.
             return Ok(Route::Forward(host, target));
         }
         let was_stray = is_stray(&self.store.snapshot(), &host, &id);
@@ -146,7 +148,7 @@ impl Router {
         renamed
     }
 
-    /// Keeps a name for a moment, and waits until this host has seen every request that came before.
+    /// Reserves a name briefly, and waits until the view includes all earlier requests.
     async fn claim(&self, name: &str) -> Result<(), ClusterError> {
         let options = SetOptions {
             ttl: Some(NAME_CLAIM_TTL_SECS),
@@ -169,10 +171,10 @@ impl Router {
             Err(error) if error.store_code() == Some(KEY_EXISTS) => {
                 Err(conflict(name, "that is being renamed"))
             }
-            // `.` and `..` are no keys, and no names either.
+            // `.` and `..` are invalid both as keys and as container names.
             Err(error) if error.is_store_refusal() => Ok(()),
             Err(error) => Err(ClusterError::unavailable(format!(
-                "the cluster's store does not answer, so that nobody knows whether the name is free: {}. The host's own socket \
+                "the cluster's store does not respond, so the name cannot be checked: {}. The host's own socket \
                  works without it",
                 error.chain()
             ))),

@@ -1,4 +1,4 @@
-//! A container joins networks of its own host. A network that nothing uses yet follows the container there.
+//! Network routing. A container can only join networks on its own host, so an unused network is moved there.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::agent::steps::{ensure_network, remove_if_unused};
 use crate::error::ClusterError;
 use crate::transport::http::encode;
 
-/// The id of the network that a host has reported under a name or an id.
+/// Looks up a network ID by name or ID in a host's inventory.
 pub(super) fn network_id_in<'a>(inventory: &'a Inventory, name: &str) -> Option<&'a str> {
     let mut networks = inventory.networks.iter();
     networks
@@ -50,7 +50,7 @@ impl Router {
         }
         let engine = self.engines.on(&host);
         if id != reference && engine.container(reference).await?.is_none() {
-            // The other engine does not know the container by a name that only the cluster has.
+            // The remote engine cannot resolve cluster-level names such as `NAME.HOST`.
             return Err(ClusterError::bad_request(format!(
                 "name the container by its id here: {id}"
             )));
@@ -74,7 +74,7 @@ impl Router {
         self.change(reference, (host, &id), target, body, done).await
     }
 
-    /// Refuses a network that is neither on the container's host nor here, but on another host: `network ls` shows it.
+    /// Rejects a network that exists only on a third host, although `network ls` lists it.
     async fn check_network_host(
         self: &Arc<Self>,
         network: &str,
@@ -96,8 +96,8 @@ impl Router {
         )))
     }
 
-    /// The twin of an empty Compose network that has the project's containers, and its host. An `up` makes an empty twin when it
-    /// does not see the network, because that one's host is silent.
+    /// For an empty Compose network, finds the same-named network that has the project's containers, and its
+    /// host. `compose up` creates such an empty duplicate while that host is unreachable.
     pub(super) async fn find_duplicate_in_use(
         self: &Arc<Self>,
         host: &str,
@@ -121,7 +121,7 @@ impl Router {
             return None;
         }
         let (engine, label) = (self.engines.on(host), format!("{COMPOSE_PROJECT}={project}"));
-        // With volumes of its own, the host has a project of its own by that name.
+        // If the host has volumes of this project, it runs a separate project of the same name.
         if engine.is_unused("network", name).await != Ok(true)
             || engine.has_volume_with_label(&label).await != Ok(false)
         {
@@ -139,7 +139,8 @@ impl Router {
         None
     }
 
-    /// `network rm`. One that only a silent host has is not "not found".
+    /// Handles `network rm`. A network that exists only on an unreachable host is reported as unavailable,
+    /// not as missing.
     pub(super) async fn remove_network(
         self: &Arc<Self>,
         head: &RequestHead,
@@ -174,7 +175,7 @@ impl Router {
             for (host, status) in view.status.iter() {
                 if host != chosen && network_id_in(&status.inventory, id).is_some() {
                     let engine = self.engines.on(host);
-                    // A copy that stays is still listed, and the next removal finds it.
+                    // Ignore errors: a leftover copy stays listed, and the next removal finds it.
                     if engine.is_unused("network", id).await.unwrap_or(false) {
                         let _ = engine.remove_network(id).await;
                     }
@@ -183,7 +184,7 @@ impl Router {
         }
         match holders.into_iter().next() {
             Some((host, Value::Null)) => Err(ClusterError::unavailable(format!(
-                "network {name} is on {}, which does not answer",
+                "network {name} is on {}, which does not respond",
                 view.host_name(&host)
             ))),
             Some((host, _)) => Ok(Route::Forward(host, head.target.clone())),

@@ -1,5 +1,5 @@
-//! Where the things are that a new container names. The engines are asked, since a client may have made a volume a moment ago; of
-//! a host that does not respond, its last report counts.
+//! Locates the objects that a new container refers to. Engines are queried directly, since a volume may have
+//! just been created; for an unreachable host its last report is used.
 
 use std::sync::Arc;
 
@@ -17,20 +17,21 @@ use crate::error::ClusterError;
 use crate::state::view::View;
 use crate::transport::http::encode;
 
-/// The hosts that have an object, each with its document; null for a host that does not respond.
+/// The hosts that have an object, each with its inspect output (null if the host is unreachable).
 pub(super) type ObjectLocations = Vec<(String, Value)>;
 
-/// What is left to do after pinning.
+/// Warnings and cleanup that result from pinning a request to hosts.
 #[derive(Debug, Default)]
 pub(super) struct PinResult {
-    /// For the client.
+    /// Warnings for the client.
     pub(super) warnings: Vec<String>,
-    /// The ids of this host's empty networks that were passed over. They are removed once the container exists.
+    /// IDs of empty local networks skipped in favour of a same-named one elsewhere. They are removed once the
+    /// container exists.
     pub(super) empty_duplicates: Vec<String>,
 }
 
 impl Router {
-    /// This host if it has something, and else all others that have.
+    /// Locates an object: on this host if it is here, otherwise on all other hosts that have it.
     pub(super) async fn locate_object(
         self: &Arc<Self>,
         target: &str,
@@ -77,7 +78,7 @@ impl Router {
         holders
     }
 
-    /// The image of this name, and a host that has it; none if no responding host has.
+    /// Resolves an image name to the image and a host that has it; `None` if no reachable host does.
     pub(super) async fn pin_image(
         self: &Arc<Self>,
         name: &str,
@@ -97,7 +98,7 @@ impl Router {
         }))
     }
 
-    /// Notes in a request where its containers, networks, volumes and paths are.
+    /// Pins a request to the hosts of the containers, networks, volumes and paths that it uses.
     pub(super) async fn pin(
         self: &Arc<Self>,
         request: &mut Request,
@@ -106,7 +107,7 @@ impl Router {
         let mut pinned = PinResult::default();
         let config = &parsed.host_config;
         for name in shared_with(config) {
-            // A link may be to a service; the engine refuses what is neither.
+            // A link may also name a service. The engine rejects links that are neither.
             if let Ok((host, id)) = self.find_container(name).await {
                 add_pin(
                     request,
@@ -151,7 +152,7 @@ impl Router {
             );
         }
         if let Some(description) = host_path(config) {
-            // A client that chooses hosts by their labels means the path on these.
+            // With a hard placement constraint, the path refers to the selected hosts rather than to this one.
             let is_chosen = request.constraints.iter().any(|rule| !rule.is_soft());
             request
                 .requirements
@@ -194,7 +195,7 @@ impl Router {
         owner.map_or_else(|| self.identity.id.clone(), |host| host.id.clone())
     }
 
-    /// Returns the id of an empty twin on this host that was passed over.
+    /// Pins a request to a network's host. Returns the ID of an empty local duplicate that was skipped.
     async fn pin_network(
         self: &Arc<Self>,
         request: &mut Request,
@@ -209,7 +210,8 @@ impl Router {
             })
             .await?;
         let Some((mut host, mut network)) = holders.into_iter().next() else {
-            // As on one host, the network has to be there at the start; the client will make it where it asks.
+            // As in Docker, the network need not exist until the container starts. The client will create it
+            // on this host.
             add_pin(
                 request,
                 LocalResource::Host,
@@ -241,7 +243,8 @@ impl Router {
         if !network.is_null() {
             request.networks.insert(id.clone(), network_body(&network));
         }
-        // A project's first container takes the network along, and the later ones need their volumes.
+        // A project's first container decides where the network goes, so prefer the host with the volumes
+        // that later containers need.
         let project = network["Labels"][COMPOSE_PROJECT].as_str().filter(|_| is_soft);
         let with_data = match project {
             Some(project) => self.host_of_project(project).await,

@@ -1,4 +1,4 @@
-//! What a create request asks of the cluster: classic Swarm's expressions, and what ties the container to a host. Pure.
+//! Parses a create request's placement requirements: classic Swarm expressions and host dependencies.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -11,20 +11,21 @@ use serde_json::{Value, json};
 use crate::agent::documents::{ports_of, resources};
 use crate::error::ClusterError;
 
-/// Each kind of expression: what it begins with among the variables, and the label that holds a list of them.
+/// For each kind of Swarm expression, its environment variable prefix and the label that lists them.
 const EXPRESSION_KINDS: [(&str, &str); 3] = [
     ("constraint:", "com.docker.swarm.constraints"),
     ("affinity:", "com.docker.swarm.affinities"),
     ("reschedule:", "com.docker.swarm.reschedule-policies"),
 ];
 
-/// Expressions of one kind in a request; every host reads each of them.
+/// Maximum expressions of one kind per request, since every host parses them all.
 const MAX_EXPRESSIONS: usize = 100;
 
 /// Devices that every host has.
 const COMMON_DEVICES: [&str; 4] = ["/dev/fuse", "/dev/net/tun", "/dev/null", "/dev/urandom"];
 
-/// The request without what other hosts have to be asked for. Expressions leave the variables and become labels.
+/// Builds the parts of a scheduler request that need no lookups on other hosts. Swarm expressions move from
+/// the environment to labels.
 pub(super) fn parse_create_request(
     mut body: Value,
     parsed: &CreateRequest,
@@ -83,7 +84,7 @@ fn take_expressions(body: &mut Value, (prefix, label): (&str, &str)) -> Result<V
     if let Some(variables) = body.get_mut("Env").and_then(Value::as_array_mut) {
         variables.retain(|variable| {
             let text = variable.as_str().and_then(|text| text.strip_prefix(prefix));
-            // Compose writes a variable without a value with its sign.
+            // Compose appends `=` to a variable without a value.
             let text = text.map(|text| {
                 if prefix == EXPRESSION_KINDS[2].0 {
                     text.trim_end_matches('=')
@@ -110,7 +111,7 @@ fn take_expressions(body: &mut Value, (prefix, label): (&str, &str)) -> Result<V
     Ok(all)
 }
 
-/// The service of a compose project, and which of its copies.
+/// A container's Compose service and replica slot, from its labels.
 fn service_and_slot(labels: &BTreeMap<String, String>) -> (Option<String>, Option<String>) {
     let label = |name: &str| labels.get(&format!("com.docker.compose.{name}"));
     let service = label("project")
@@ -125,7 +126,7 @@ fn service_and_slot(labels: &BTreeMap<String, String>) -> (Option<String>, Optio
     (service, slot)
 }
 
-/// The sources of a request's mounts: names of volumes, and paths.
+/// The sources of a request's mounts: volume names and host paths.
 fn sources(host: &HostConfig) -> impl Iterator<Item = &str> {
     let binds = host
         .binds
@@ -141,7 +142,7 @@ pub(super) fn volumes(host: &HostConfig) -> impl Iterator<Item = &str> {
     sources(host).filter(|source| !source.starts_with('/'))
 }
 
-/// Describes a path or a device of the host that a request names.
+/// Describes the first host path or device that a request uses.
 pub(super) fn host_path(host: &HostConfig) -> Option<String> {
     let path = sources(host)
         .find(|source| source.starts_with('/'))
@@ -158,7 +159,7 @@ pub(super) fn host_path(host: &HostConfig) -> Option<String> {
     })
 }
 
-/// An address at which a request publishes a port, and which only one host has.
+/// The first host-specific IP address on which a request publishes a port.
 pub(super) fn host_ip(host: &HostConfig) -> Option<IpAddr> {
     let bindings = host.port_bindings.values().flatten().flatten();
     let mut addresses = bindings.filter_map(|binding| binding.host_ip.parse::<IpAddr>().ok());
@@ -185,7 +186,7 @@ mod tests {
             "Env": ["A=1", "constraint:storage=ssd", "affinity:container!=db*", "reschedule:on-node-failure="],
             "Labels": { "com.docker.swarm.constraints": "[\"zone==~eu\"]" },
             "HostConfig": { "Memory": 64, "CpuQuota": 50_000, "PortBindings": { "53/udp": [{ "HostPort": "53" }, { "HostPort": "" }] } } }))
-        .expect("understood");
+        .expect("a valid request");
         assert_eq!(request.create["Env"], json!(["A=1"]));
         assert_eq!(
             request.create["Labels"]["com.docker.swarm.constraints"],

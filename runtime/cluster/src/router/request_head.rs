@@ -1,4 +1,4 @@
-//! The head of a request, parsed as far as routing needs. The rest is forwarded unchanged.
+//! Parses an HTTP request line and headers as far as routing needs. The rest is forwarded unchanged.
 
 use std::io;
 
@@ -12,12 +12,12 @@ use crate::transport::http::encode;
 /// The newest version of Docker's API that the engines speak.
 pub(crate) const API_VERSION: &str = "1.44";
 
-/// The longest head; that of the engine, too.
+/// Maximum size of the request headers, the same as in the engine.
 const MAX_HEADER_BYTES: usize = 64 << 10;
 const MAX_HEADERS: usize = 100;
-/// The longest body that is looked into.
+/// Maximum size of a request body that the router buffers.
 const MAX_BODY_BYTES: usize = 4 << 20;
-/// Small clients write JSON into a target without escaping it. The engines accept that, and `http::Uri` does not.
+/// Some minimal clients put unescaped JSON in the URL. The engines accept that, but `http::Uri` does not.
 const CHARS_TO_ESCAPE: &AsciiSet = &CONTROLS
     .add(b'"')
     .add(b'<')
@@ -26,14 +26,14 @@ const CHARS_TO_ESCAPE: &AsciiSet = &CONTROLS
     .add(b'{')
     .add(b'}');
 
-/// A request of which the head was read.
+/// A parsed HTTP request line and headers.
 #[derive(Debug, Clone)]
 pub(super) struct RequestHead {
     pub(super) method: String,
     /// Path and query.
     pub(super) target: String,
     headers: Vec<(String, Vec<u8>)>,
-    /// What came behind the head.
+    /// Bytes already received after the headers.
     rest: BytesMut,
     /// The whole request was read, and the connection is kept for another one.
     pub(super) is_reusable: bool,
@@ -44,7 +44,8 @@ fn malformed(why: impl ToString) -> io::Error {
 }
 
 impl RequestHead {
-    /// Reads one, of which `bytes` have arrived already; `None` if the client closes the connection instead.
+    /// Reads a request's headers, starting with the buffered `bytes`. Returns `None` if the client closes the
+    /// connection.
     pub(super) async fn read(
         client: &mut UnixStream,
         mut bytes: BytesMut,
@@ -55,7 +56,7 @@ impl RequestHead {
                 return Ok(Some(head));
             }
             if bytes.len() > MAX_HEADER_BYTES {
-                return Err(malformed("the head of the request is too long"));
+                return Err(malformed("request headers are too large"));
             }
             if client.read_buf(&mut bytes).await? == 0 {
                 return Ok(None);
@@ -63,9 +64,9 @@ impl RequestHead {
         }
     }
 
-    /// Reads the body of a request after which the connection can be kept. Returns what the client has sent beyond it.
+    /// If the request allows keep-alive, reads its body. Returns any pipelined bytes after it.
     pub(super) async fn prepare_reuse(&mut self, client: &mut UnixStream) -> io::Result<BytesMut> {
-        // Older clients take the connection over on these routes without asking for an upgrade.
+        // Older clients hijack the connection on these routes without an `Upgrade` header.
         let segments = self.segments();
         let is_stream = matches!(&segments[..], [kind, _, action, ..] if action == "attach" || kind == "exec" && action == "start");
         let is_closing = self
@@ -81,7 +82,7 @@ impl RequestHead {
         Ok(self.rest.split_off(length))
     }
 
-    /// The same request, after whose response the connection is closed.
+    /// A copy of the request with keep-alive disabled.
     pub(super) fn without_keep_alive(&self) -> Self {
         Self {
             is_reusable: false,
@@ -114,7 +115,7 @@ impl RequestHead {
             .map(|header| (header.name.to_owned(), header.value.to_vec()))
             .collect();
         if request.version == Some(0) {
-            // HTTP/1.0 has one request for each connection.
+            // HTTP/1.0 has no keep-alive by default.
             headers.insert(0, ("Connection".to_owned(), b"close".to_vec()));
         }
         Ok(Some(RequestHead {
@@ -132,12 +133,12 @@ impl RequestHead {
         found.map(|(_, value)| value.as_slice())
     }
 
-    /// The connection becomes a stream.
+    /// Whether the request has an `Upgrade` header.
     pub(super) fn is_upgrade(&self) -> bool {
         self.header("upgrade").is_some()
     }
 
-    /// The same for another target, and for this one request only.
+    /// Serializes the request with another target, and with `Connection: close` unless it is an upgrade.
     pub(super) fn with_target(&self, target: &str) -> Vec<u8> {
         let mut bytes = format!("{} {target} HTTP/1.1\r\n", self.method).into_bytes();
         let keeps = |name: &str| self.is_upgrade() || !name.eq_ignore_ascii_case("connection");
@@ -155,7 +156,7 @@ impl RequestHead {
         bytes
     }
 
-    /// Path without version and query, and what is in front of it.
+    /// Splits the path into its API version prefix and the rest, without the query.
     fn path(&self) -> (&str, &str) {
         let path = self.target.split('?').next().unwrap_or_default();
         let versioned = path.strip_prefix("/v").and_then(|rest| {
@@ -168,7 +169,7 @@ impl RequestHead {
         path.split_at(versioned.unwrap_or(0))
     }
 
-    /// The parts of the path, decoded.
+    /// The percent-decoded path segments.
     pub(super) fn segments(&self) -> Vec<String> {
         let (_, path) = self.path();
         let parts = path.trim_start_matches('/').split('/');
@@ -177,7 +178,7 @@ impl RequestHead {
             .collect()
     }
 
-    /// Whether a parameter says yes.
+    /// Parses a boolean query parameter.
     pub(super) fn flag(&self, name: &str) -> bool {
         let value = self.parameter(name).unwrap_or_default().to_ascii_lowercase();
         !matches!(value.as_str(), "" | "0" | "no" | "false" | "none")
@@ -187,7 +188,7 @@ impl RequestHead {
         self.target.split_once('?').map_or("", |(_, query)| query)
     }
 
-    /// The target with another part of the path.
+    /// The request target with path segment `at` replaced.
     pub(super) fn with_segment(&self, at: usize, part: &str) -> String {
         let (version, path) = self.path();
         let parts = path.trim_start_matches('/').split('/').enumerate();
@@ -205,7 +206,7 @@ impl RequestHead {
         format!("{version}/{}{mark}{query}", parts.join("/"))
     }
 
-    /// A parameter of the query.
+    /// The first value of a query parameter.
     pub(super) fn parameter(&self, name: &str) -> Option<String> {
         self.parameters(name).next()
     }
@@ -220,7 +221,7 @@ impl RequestHead {
         })
     }
 
-    /// The target with another value of a parameter; an empty one takes it away.
+    /// The request target with a query parameter replaced. An empty value removes it.
     pub(super) fn with_parameter(&self, name: &str, value: &str) -> String {
         let path = self.target.split('?').next().unwrap_or_default();
         let others = self.query().split('&');
@@ -236,13 +237,13 @@ impl RequestHead {
         }
     }
 
-    /// Reads the whole body, which also stays where it is.
+    /// Reads the whole body, leaving it buffered for forwarding.
     pub(super) async fn read_body(&mut self, client: &mut UnixStream) -> io::Result<Bytes> {
         let body = self.read_body_up_to(client, MAX_BODY_BYTES).await?;
-        body.ok_or_else(|| malformed("the body of the request is too long"))
+        body.ok_or_else(|| malformed("request body is too large"))
     }
 
-    /// The same; none for a longer body, which can still be forwarded.
+    /// Reads the body, or returns `None` if it exceeds `limit`. It can still be forwarded in that case.
     pub(super) async fn read_body_up_to(
         &mut self,
         client: &mut UnixStream,
@@ -275,12 +276,11 @@ impl RequestHead {
     }
 }
 
-/// A body that comes in chunks; none while its last one is missing.
+/// Decodes a chunked body. Returns `None` until the last chunk has arrived.
 fn decode_chunked(mut bytes: &[u8]) -> io::Result<Option<Vec<u8>>> {
     let mut body = Vec::new();
     loop {
-        let size =
-            httparse::parse_chunk_size(bytes).map_err(|_| malformed("a chunk of the body has no size"))?;
+        let size = httparse::parse_chunk_size(bytes).map_err(|_| malformed("invalid chunk size"))?;
         let httparse::Status::Complete((begin, size)) = size else {
             return Ok(None);
         };

@@ -1,5 +1,5 @@
-//! A reference such as `db` is both a name and the beginning of an id. Each engine knows only its own objects, so the router applies
-//! Docker's rule to all hosts: a name wins, and a short id has to be unique.
+//! A reference such as `db` can be a name or an ID prefix. Each engine knows only its own objects, so the
+//! router applies Docker's rule across hosts: names win, and a prefix must be unique.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,17 +13,17 @@ use crate::error::ClusterError;
 use crate::state::view::View;
 use crate::transport::http::{encode, image_path};
 
-/// With this many digits, the beginning of an id is unique and no accident of a name.
+/// An ID prefix of this length is assumed to be unique and not a name.
 pub(super) const UNIQUE_DIGITS: usize = 12;
 
 pub(super) fn is_short_id(reference: &str) -> bool {
     (1..UNIQUE_DIGITS).contains(&reference.len()) && reference.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// The ids of one kind that only the store has for a host, given whether that is silent.
+/// Returns a host's object IDs that only the store can supply. The flag says whether the host is unreachable.
 type StoredIds = fn(&View, &str, bool) -> Vec<String>;
 
-/// A placed container may be on no engine while it moves.
+/// A cluster container may exist on no engine while it moves.
 fn stored_containers(view: &View, host: &str, is_unreachable: bool) -> Vec<String> {
     let listed = view.listed_on(host).filter(|_| is_unreachable).map(|one| &one.id);
     let placed = view.containers.iter().filter(|(_, one)| one.host() == Some(host));
@@ -45,7 +45,7 @@ fn stored_networks(view: &View, host: &str, is_unreachable: bool) -> Vec<String>
 }
 
 impl Router {
-    /// The only id that begins with a reference, among those that engines find at `target`. The `stored` ones count too.
+    /// Resolves an ID prefix to a unique ID, using the engines' responses for `target` and the `stored` IDs.
     async fn unique_id(
         self: &Arc<Self>,
         reference: &str,
@@ -82,13 +82,13 @@ impl Router {
         Ok(ids.pop_first())
     }
 
-    /// The full id for a short one that is no container's name.
+    /// Expands an ID prefix that is not a container name to the full ID.
     pub(super) async fn container_id(self: &Arc<Self>, short: &str) -> Result<Option<String>, ClusterError> {
         self.unique_id(short, &format!("/containers/{short}/json"), stored_containers)
             .await
     }
 
-    /// A reference to the same image that no engine can take for a short id.
+    /// Rewrites an image reference so that no engine can mistake it for an ID prefix.
     pub(super) async fn exact_image(self: &Arc<Self>, reference: &str) -> Result<String, ClusterError> {
         if let Some(digits) = reference
             .strip_prefix("sha256:")
@@ -116,7 +116,7 @@ impl Router {
         Ok(id.unwrap_or(name))
     }
 
-    /// The same for a network. A name means that of `host`, if it has one.
+    /// Makes a network reference unambiguous. A network of that name on `host` takes precedence.
     pub(super) async fn exact_network(
         self: &Arc<Self>,
         host: &str,

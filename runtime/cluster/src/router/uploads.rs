@@ -16,10 +16,10 @@ use crate::agent::documents::COMPOSE_PROJECT;
 use crate::error::ClusterError;
 use crate::state::commit::CommitOutcome;
 
-/// The archives of one container; base64 and quoting bring them close to the store's limit for a value.
+/// Maximum total archive size per container. With base64 and escaping, this is close to the store's value size limit.
 const MAX_UPLOAD_BYTES: usize = 512 << 10;
 
-/// How many more bytes are kept for a container; none unless it is Compose's and has not been started.
+/// Remaining upload quota of a container; `None` unless it is a Compose container that has not been started.
 fn remaining_bytes(container: &Container) -> Option<usize> {
     let is_compose = container.request.as_ref()?.create["Labels"][COMPOSE_PROJECT].is_string();
     let uploads = container.uploads.iter().flat_map(|uploads| uploads.iter());

@@ -1,5 +1,6 @@
-//! A volume's name leads to the host that has its data, also while that host is down. Volumes of one name on several hosts (twins)
-//! come only from a host's own socket, or from `volume create` followed by a container with a hard constraint on one host.
+//! A volume name resolves to the host with its data, even while that host is down. Duplicates on several
+//! hosts arise only via a host's local socket, or from `volume create` followed by a container constrained to
+//! one host.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError};
@@ -23,9 +24,9 @@ use crate::transport::engines::LOCAL_TIMEOUT;
 use crate::transport::http::encode;
 use crate::transport::tls::CONNECT_TIMEOUT;
 
-/// Names that `volume create` is remembered for; beyond that all are forgotten.
+/// Maximum number of remembered `volume create` names. The set is cleared when full.
 const MAX_REQUESTED: usize = 10_000;
-/// For how long a lost host that did not respond is not asked for a volume again: each attempt costs a second.
+/// How long volume lookups skip a lost host that did not respond. Each attempt costs a second.
 const UNREACHABLE_CACHE_TTL: Duration = Duration::from_secs(5);
 /// How many volumes are looked up to find the host of a Compose project.
 const MAX_PROJECT_VOLUMES: usize = 32;
@@ -34,13 +35,14 @@ fn path(name: &str) -> String {
     format!("/volumes/{}?berth-cluster=1", encode(name))
 }
 
-/// Where the volumes of one name are.
+/// Which hosts have a volume with a given name.
 #[derive(Debug)]
 enum VolumeLocation {
     Nowhere,
-    /// Only here, without data, options or containers: it can follow its first container to any host.
+    /// The volume exists only locally, with no data, options or containers, so it can move to its first
+    /// container's host.
     Placeholder(Value),
-    /// The first of these hosts is the one that the name leads to.
+    /// The name resolves to the first of these hosts.
     Hosts(ObjectLocations),
 }
 
@@ -56,7 +58,7 @@ impl Router {
             self.store.until_synced().await;
             self.store.require_synced()?;
         }
-        // One view decides which hosts count as lost, so that each is asked.
+        // Use one view snapshot for both lookups, so that no host is missed if it becomes lost in between.
         let view = self.store.snapshot();
         let others = self.locate_on_other_hosts(&view, &path, |inventory| inventory.volumes.contains(name));
         let mut others = self.rank_duplicates(name, others.await).await;
@@ -75,7 +77,7 @@ impl Router {
         })
     }
 
-    /// Hosts that have a volume and have not reported it. One that is cut off from the store may still respond.
+    /// Finds hosts that have a volume but have not reported it. A host partitioned from the store may still respond.
     async fn locate_unreported(
         self: &Arc<Self>,
         view: &View,
@@ -124,7 +126,8 @@ impl Router {
         }
     }
 
-    /// Twins in use come first, then those of silent hosts, which may be in use, then those with data, and then the oldest.
+    /// Orders same-named volumes: in use first, then on unreachable hosts (possibly in use), then non-empty,
+    /// then oldest.
     async fn rank_duplicates(&self, name: &str, holders: ObjectLocations) -> ObjectLocations {
         let (has_duplicates, mut ranked) = (holders.len() > 1, Vec::new());
         for (host, volume) in holders {
@@ -139,8 +142,8 @@ impl Router {
         ranked.into_iter().map(|(_, holder)| holder).collect()
     }
 
-    /// The other host that has the data of a Compose project; none if this one has some. Hosts report only the names of volumes,
-    /// so those are asked for that are named as Compose does it.
+    /// Finds another host with a Compose project's volumes; `None` if this host has any. Hosts report only
+    /// volume names, so those with the `PROJECT_` prefix are inspected.
     pub(super) async fn host_of_project(self: &Arc<Self>, project: &str) -> Option<String> {
         let (view, prefix) = (self.store.snapshot(), format!("{project}_"));
         let ready = view.status.iter().filter(|(host, _)| view.is_ready(host));
@@ -154,7 +157,7 @@ impl Router {
                 && let owner = volume["Labels"][COMPOSE_PROJECT].as_str()
                 && owner.is_none_or(|owner| owner == project)
             {
-                // One without the label was made by hand, as for restoring a backup, and counts last.
+                // A volume without the project label was created manually, e.g. to restore a backup, and ranks last.
                 found.push((owner.is_none(), host != self.identity.id, host));
             }
         }
@@ -182,13 +185,14 @@ impl Router {
             let view = self.store.view.borrow();
             let host = view.host_name(&host);
             return Err(ClusterError::unavailable(format!(
-                "volume {name} is on {host}, which does not answer. If that host is gone for good: berth hosts rm {host}"
+                "volume {name} is on {host}, which does not respond. If that host is gone for good: berth hosts rm {host}"
             )));
         }
         Ok(host)
     }
 
-    /// Of twins, this host's own is removed: it may be the empty one. Between those of other hosts the client has to choose.
+    /// Handles `volume rm`. Among duplicates it removes the local one, which may be the empty one; duplicates
+    /// on other hosts are a conflict.
     pub(super) async fn remove_volume(
         self: &Arc<Self>,
         head: &RequestHead,
@@ -245,7 +249,7 @@ impl Router {
             .engines
             .send(&host, (Method::POST, &head.target), &request, LOCAL_TIMEOUT)
             .await?;
-        // Also if it existed: the store may not have recorded an earlier attempt.
+        // Wait even if the volume already existed: the store may not have recorded an earlier attempt.
         if response.status.is_success() && !self.until_volume_reported(&host, name).await {
             return Err(ClusterError::unavailable(format!(
                 "the volume {name} exists, but the cluster's store has not recorded it, so other hosts may not know it"
@@ -257,8 +261,8 @@ impl Router {
         ))
     }
 
-    /// Waits until the store has a host's volume: were the host lost before, another one would make an empty twin. False after a
-    /// timeout.
+    /// Waits until the store lists a host's volume; if the host were lost before that, another would create
+    /// an empty duplicate. Returns false on timeout.
     pub(super) async fn until_volume_reported(&self, host: &str, name: &str) -> bool {
         let is_reported = |view: &View| is_volume_reported(view, host, name).then_some(());
         self.store
@@ -267,7 +271,7 @@ impl Router {
             .is_some()
     }
 
-    /// Whether a client has asked for a new volume of this name here since the last container with it.
+    /// Returns and clears whether `volume create` was called here for this name since a container last used it.
     fn was_requested(&self, name: &str) -> bool {
         self.requested_volumes
             .lock()
@@ -275,7 +279,7 @@ impl Router {
             .remove(name)
     }
 
-    /// Ties a new container to its volume. Returns a warning if there are twins.
+    /// Pins a new container to its volume's host. Returns a warning if several hosts have that volume.
     pub(super) async fn pin_volume(
         self: &Arc<Self>,
         request: &mut Request,
@@ -301,7 +305,7 @@ impl Router {
                     let view = self.store.view.borrow();
                     let names: Vec<&str> = hosts.iter().map(|host| view.host_name(host)).collect();
                     let all = names.join(", ");
-                    // A network or a container that it needs may decide.
+                    // Prefer a host that also has the required networks and containers.
                     let fits = |host: &&String| {
                         request
                             .pins
@@ -320,7 +324,7 @@ impl Router {
         };
         if let Some(volume) = template {
             let mut body = pick(&volume, &["Name", "Driver", "Labels"]);
-            // They may say where its data belongs.
+            // Driver options may specify where the data is stored.
             body["DriverOpts"] = volume["Options"].clone();
             request.volumes.insert(name.to_owned(), body);
         }
@@ -334,7 +338,7 @@ impl Router {
         Ok(warning)
     }
 
-    /// The host that a request demands by its name or id.
+    /// The host that a request's constraints require by name or ID.
     fn named_host(&self, request: &Request) -> Option<String> {
         let wanted = request
             .constraints
@@ -348,12 +352,12 @@ impl Router {
         Some(host.id.clone())
     }
 
-    /// Removes this host's volume of a name if it is a placeholder: its container was created on another host.
+    /// Removes a local placeholder volume after its container was created on another host.
     pub(super) async fn remove_placeholder(&self, name: &str) {
         if let Ok(Some(volume)) = self.engines.local().volume(name).await
             && self.is_placeholder(name, &volume).await == Ok(true)
         {
-            // The engine keeps one that a container has taken meanwhile.
+            // The engine refuses if a container has started using the volume.
             drop(self.engines.local().remove_volume(name).await);
         }
     }

@@ -1,4 +1,4 @@
-//! Writes to the cluster's documents.
+//! Commits writes to the cluster state.
 
 use std::time::Duration;
 
@@ -17,15 +17,15 @@ const VIEW_TIMEOUT: Duration = Duration::from_secs(5);
 /// The outcome of a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CommitOutcome {
-    /// The view of this host has it.
+    /// Committed, and visible in the local view.
     Applied,
     /// A condition failed, so it will never be applied.
     Rejected,
-    /// It may or may not be applied.
+    /// The transaction may or may not have been committed.
     Unknown,
 }
 
-/// Whether a transaction was rejected because the keys are no longer as they were read.
+/// Whether a transaction was rejected because its keys changed after they were read.
 pub(crate) fn is_conflict(error: &SdkError) -> bool {
     matches!(
         error.store_code(),
@@ -51,12 +51,12 @@ pub(crate) fn write_error(error: &SdkError) -> ClusterError {
 }
 
 impl ClusterStore {
-    /// Sends a transaction, and waits until the view has it.
+    /// Commits a transaction and waits until the local view shows it.
     pub(crate) async fn write(&self, transaction: &Transaction) -> CommitOutcome {
         self.write_with(&self.writer, transaction).await
     }
 
-    /// The same for a client, which would rather wait for a slow store than try again.
+    /// Like `write`, with a longer timeout: an API client would rather wait than retry.
     pub(crate) async fn write_for_client(&self, transaction: &Transaction) -> CommitOutcome {
         self.write_with(&self.client, transaction).await
     }
@@ -70,7 +70,7 @@ impl ClusterStore {
                 visible.map_or(CommitOutcome::Unknown, |()| CommitOutcome::Applied)
             }
             Err(error) => {
-                tracing::debug!(error = error.chain(), "a write about containers was not made");
+                tracing::debug!(error = error.chain(), "cannot write container state");
                 if error.is_store_refusal() {
                     CommitOutcome::Rejected
                 } else {
@@ -81,7 +81,7 @@ impl ClusterStore {
     }
 }
 
-/// Writes what a host is. One that is not in the cluster any more does not come back by that.
+/// Writes a host record. Unless `is_new`, the key must exist, so that a removed host is not recreated.
 pub(crate) async fn write_host(
     store: &EtcdClient,
     host: &HostDocument,

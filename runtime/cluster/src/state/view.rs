@@ -1,4 +1,4 @@
-//! The documents of hosts and containers, followed in the store. [`berth_scheduler::keys`] lists the keys.
+//! A local view of host and container records, kept current by a watch. [`berth_scheduler::keys`] lists the keys.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -14,18 +14,18 @@ use berth_wire::transaction::Condition;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-/// Pause after a failure before the store is asked again.
+/// Delay after a store error.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// A watch that is silent for this long is opened again: the member behind a gateway may have died.
+/// A watch that is idle for this long is reopened, because the member behind a gateway may have died.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The state, and what this host has seen of its history.
+/// This host's cached cluster state.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct View {
     pub(crate) state: State,
-    /// Since when hosts are lost or stopped, as far as it was seen.
+    /// When each lost or stopped host was first observed as down.
     down_since: BTreeMap<String, Instant>,
-    /// The store was read: a host that is not here does not belong to the cluster.
+    /// The state was loaded by a quorum read, so a missing host is not in the cluster.
     pub(crate) is_synced: bool,
 }
 
@@ -38,7 +38,7 @@ impl Deref for View {
 }
 
 impl View {
-    /// The view of a whole listing, which the store made at this index.
+    /// Builds a view from a full listing taken at store index `index`.
     fn from_listing(listing: Node, index: u64, before: &View) -> View {
         let mut view = View {
             down_since: before.down_since.clone(),
@@ -57,7 +57,7 @@ impl View {
         view
     }
 
-    /// What one member has, however old that is. It is for display only.
+    /// Reads a possibly stale view from one member, for display only.
     pub(crate) async fn read_stale(store: &EtcdClient) -> Option<View> {
         let listing = store
             .send(&KeysCall::get(DIRECTORY, true, false, false))
@@ -69,7 +69,7 @@ impl View {
         })
     }
 
-    /// A key has this value from now on, or is gone.
+    /// Applies a set or delete event.
     fn apply(&mut self, key: &str, value: Option<&str>, index: u64) {
         self.state.apply(key, value, index);
         self.track_down_hosts();
@@ -84,7 +84,7 @@ impl View {
         }
     }
 
-    /// All labels of a host: those that it was started with, and over them those of operators.
+    /// A host's startup labels, overridden by those set by operators.
     pub(crate) fn labels(&self, host: &HostDocument) -> BTreeMap<String, String> {
         let mut labels = host.labels.clone();
         labels.extend(
@@ -101,7 +101,7 @@ impl View {
         self.down_since.get(id).map(Instant::elapsed)
     }
 
-    /// Hosts as people see them, in the order of their names.
+    /// Host table rows, sorted by name.
     pub(crate) fn rows(&self, own: &str) -> Vec<HostRow> {
         let mut rows: Vec<HostRow> = self.hosts.values().map(|host| self.row(host, own)).collect();
         rows.sort_by(|one, other| one.host.name.cmp(&other.host.name));
@@ -135,7 +135,7 @@ impl View {
         }
     }
 
-    /// `HOST:PORT` of hosts that have a member of the store, those that are there first.
+    /// `HOST:PORT` of the store members, live ones first.
     pub(crate) fn members(&self, except: &str) -> Vec<String> {
         let members = self
             .hosts
@@ -150,7 +150,7 @@ impl View {
     }
 }
 
-/// `HOST:PORT`, with brackets around an address of IPv6.
+/// Formats `HOST:PORT`, with brackets around an IPv6 address.
 pub(crate) fn host_port(host: &str, port: u16) -> String {
     if host.contains(':') {
         format!("[{host}]:{port}")
@@ -159,12 +159,12 @@ pub(crate) fn host_port(host: &str, port: u16) -> String {
     }
 }
 
-/// The index of the last write to a document about containers or hosts that still exists, by a majority.
+/// The highest modified index among existing host and container records, from a quorum read.
 pub(super) async fn last_write(store: &EtcdClient) -> Result<u64, Failures> {
     let mut nodes = vec![list(store).await?.0];
     let mut last = 0;
     while let Some(node) = nodes.pop() {
-        // Renewing a key is no event for the view.
+        // Skip keys with a TTL: refreshing them produces no watch event.
         if node.value.is_some() && node.ttl.is_none() {
             last = last.max(node.modified_index);
         }
@@ -173,7 +173,7 @@ pub(super) async fn last_write(store: &EtcdClient) -> Result<u64, Failures> {
     Ok(last)
 }
 
-/// Everything, by a majority: a member that is behind would take the view back in time.
+/// Lists the cluster directory with a quorum read, because a lagging member would roll the view back.
 async fn list(store: &EtcdClient) -> Result<(Node, u64), Failures> {
     match store.send(&KeysCall::get(DIRECTORY, true, false, true)).await {
         Ok(response) => Ok((response.event.node, response.index)),
@@ -183,8 +183,8 @@ async fn list(store: &EtcdClient) -> Result<(Node, u64), Failures> {
     }
 }
 
-/// The state as a majority of the members confirms it now. Every destructive decision rests on this, not on the followed view,
-/// which may be stale or not yet synced.
+/// Cluster state from a fresh quorum read. Destructive decisions use this rather than the watched view, which
+/// may be stale or not yet synced.
 #[derive(Debug)]
 pub(crate) struct QuorumView {
     view: View,
@@ -219,7 +219,7 @@ impl QuorumView {
         })
     }
 
-    /// Holds as long as no host has joined since the read.
+    /// A transaction condition that fails if a host has joined since the read.
     pub(crate) fn no_host_joined(&self) -> Condition {
         Condition {
             key: keys::membership(),
@@ -230,7 +230,7 @@ impl QuorumView {
     }
 }
 
-/// Follows the documents until the last receiver is dropped.
+/// Watches the cluster directory and updates the view until the last receiver is dropped.
 pub(crate) async fn watch_cluster(store: EtcdClient, views: watch::Sender<Arc<View>>) {
     while !views.is_closed() {
         let (listing, index) = match list(&store).await {
@@ -259,7 +259,7 @@ pub(crate) async fn watch_cluster(store: EtcdClient, views: watch::Sender<Arc<Vi
                         Arc::make_mut(view).apply(&node.key, value.as_deref(), node.modified_index)
                     });
                 }
-                // The store may have been restored meanwhile, and have passed the old index again.
+                // Reload: the store may have been restored in the meantime and reached the old index again.
                 Ok(EventOrGap::Resumed | EventOrGap::Gap(_)) => break,
                 Err(_) => sleep(RETRY_INTERVAL).await,
             }

@@ -1,4 +1,5 @@
-//! The calls of the Engine API that the cluster makes itself. Bodies that create something stay JSON, so unknown fields survive.
+//! Docker Engine API calls made by the cluster itself. Create bodies stay untyped JSON, so unknown fields are
+//! preserved.
 
 use std::time::Duration;
 
@@ -14,19 +15,19 @@ use super::engines::Engines;
 use super::http::{BufferedResponse, encode, image_path, send_request, stream_between};
 use crate::error::ClusterError;
 
-/// How long another host may take to respond about one object. A busy host must not be taken for one that lacks it.
+/// Timeout for looking up one object on another host. Generous, so that a busy host is not assumed to lack the object.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A container may have asked for minutes to stop, and an image may be large.
+/// Timeout for mutating calls. Stop timeouts can be minutes, and images can be large.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(3_600);
 
-/// The engine of one host.
+/// API client for one host's engine.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Engine<'a> {
     engines: &'a Engines,
     host: &'a str,
 }
 
-/// What a placed container is created with, beside the client's request.
+/// Parameters for creating a cluster container, in addition to the client's request body.
 #[derive(Debug)]
 pub(crate) struct CreateOptions<'a> {
     pub(crate) id: &'a str,
@@ -67,7 +68,7 @@ impl Engine<'_> {
         response.error_for_status()
     }
 
-    /// Succeeds also if the object is gone already.
+    /// Succeeds even if the object is already gone.
     async fn delete(self, target: &str) -> Result<(), ClusterError> {
         let response = self
             .engines
@@ -85,7 +86,7 @@ impl Engine<'_> {
             .map(Option::unwrap_or_default)
     }
 
-    /// Whether no container, running or not, names this `network` or `volume`.
+    /// Whether no container, running or not, uses this `network` or `volume`.
     pub(crate) async fn is_unused(self, kind: &str, name: &str) -> Result<bool, ClusterError> {
         let filters = encode(&json!({ kind: [name] }).to_string());
         let users: Option<Vec<Value>> = self
@@ -140,13 +141,13 @@ impl Engine<'_> {
             .map(drop)
     }
 
-    /// Kills it if it runs. Only anonymous volumes can go with it.
+    /// Force-removes a container. `with_volumes` affects only anonymous volumes.
     pub(crate) async fn remove_container(self, id: &str, with_volumes: bool) -> Result<(), ClusterError> {
         self.delete(&format!("/containers/{id}?force=1&v={with_volumes}"))
             .await
     }
 
-    /// With `all`, also the intermediate ones.
+    /// Lists images, including intermediate ones if `all` is set.
     pub(crate) async fn images(self, all: bool) -> Result<Vec<ImageSummary>, ClusterError> {
         self.get(&format!("/images/json?all={}", u8::from(all)))
             .await
@@ -215,7 +216,7 @@ impl Engine<'_> {
             .collect())
     }
 
-    /// Whether a volume of the host has this `KEY=VALUE`.
+    /// Whether the host has a volume with this `KEY=VALUE` label.
     pub(crate) async fn has_volume_with_label(self, label: &str) -> Result<bool, ClusterError> {
         let filters = encode(&json!({ "label": [label] }).to_string());
         let list: Option<Value> = self.get(&format!("/volumes?filters={filters}")).await?;

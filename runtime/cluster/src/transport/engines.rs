@@ -1,4 +1,5 @@
-//! Connections to engines: to this host's by its socket, to the others through their peer servers.
+//! Engine connections: to the local engine over its Unix socket, and to other hosts' engines through their
+//! peer servers.
 
 use std::collections::{BTreeSet, HashMap};
 use std::io::ErrorKind;
@@ -22,23 +23,23 @@ use crate::state::view::{View, host_port};
 use crate::transport::http::{BufferedResponse, get, open, send_request};
 use crate::transport::tls::{CONNECT_TIMEOUT, Duplex, PeerService};
 
-/// Timeout for the engine of this host, without which a request cannot be served at all.
+/// Timeout for the local engine. Generous, because no request can be served without it.
 pub(crate) const LOCAL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Between two requests that keep a connection open: an engine closes one that has rested for 30 s.
+/// Interval between keep-alive pings. Engines close connections that are idle for 30 s.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(20);
-/// For at least so long after its last client the cluster socket stays connected with all hosts. All hosts connected with all others all the
-/// time would be a million connections for a thousand.
+/// Minimum time that connections to all hosts stay open after the last cluster socket client. A permanent
+/// full mesh of 1,000 hosts would need a million connections.
 const KEEP_WARM_DURATION: Duration = Duration::from_secs(3_600);
-/// The first client's own request goes ahead by this.
+/// Delay before warming connections, so that the first client's request goes first.
 const WARM_UP_DELAY: Duration = Duration::from_secs(1);
 
-/// One idle connection for each host, by its id and its address. A handshake costs more than
-/// a list does, and `docker ps` needs one with every host.
+/// One idle connection per host, keyed by ID and address. `docker ps` contacts every host, and a TLS
+/// handshake costs more than the listing.
 #[derive(Debug, Default)]
 pub(crate) struct EnginePool {
     idle: Mutex<IdleConnections>,
-    /// A client has come to the cluster socket.
+    /// Notified when a client connects to the cluster socket.
     pub(crate) client_connected: Notify,
 }
 
@@ -50,13 +51,13 @@ impl EnginePool {
     }
 }
 
-/// Keeps a connection with each host that has its lease, while the cluster socket is in use.
+/// Keeps a connection open to each live host while the cluster socket is in use.
 pub(crate) async fn keep_warm(engines: Arc<Engines>) {
     loop {
         engines.pool.client_connected.notified().await;
         let until = Instant::now() + KEEP_WARM_DURATION;
         sleep(WARM_UP_DELAY).await;
-        // Further clients are noted meanwhile, so that the last one has its time at least.
+        // Clients that connect meanwhile leave a notification pending, which starts another full period.
         while Instant::now() < until {
             let next = Instant::now() + KEEP_ALIVE_INTERVAL;
             let ids: Vec<String> = engines.view.borrow().hosts.keys().cloned().collect();
@@ -81,7 +82,7 @@ pub(crate) struct Engines {
     transport: Arc<PeerTransport>,
     view: watch::Receiver<Arc<View>>,
     pub(crate) pool: EnginePool,
-    /// Hosts that had their lease when the last connection to them failed.
+    /// Hosts that held their lease when the last connection attempt to them failed.
     pub(crate) unreachable: watch::Sender<BTreeSet<String>>,
 }
 
@@ -102,7 +103,7 @@ impl Engines {
         }
     }
 
-    /// A connection with the engine of a host.
+    /// Connects to a host's engine.
     pub(crate) async fn connect(&self, id: &str) -> Result<Box<dyn Duplex>, ClusterError> {
         if id == self.id {
             let engine = UnixStream::connect(&self.socket).await;
@@ -119,7 +120,7 @@ impl Engines {
             .is_err_and(|error| error.kind() == ErrorKind::TimedOut)
             && self.view.borrow().is_ready(id)
         {
-            // It has its lease, and may only be busy.
+            // Retry once: the host holds its lease and may just be busy.
             called = self.transport.dial(&endpoint, PeerService::Engine).await;
         }
         if called
@@ -176,7 +177,7 @@ impl Engines {
         })
     }
 
-    /// Asks the engine of a host; `limit` is for other hosts.
+    /// Sends a GET to a host's engine on a pooled connection. `limit` applies only to remote hosts.
     pub(crate) async fn get(
         &self,
         id: &str,
@@ -187,14 +188,14 @@ impl Engines {
         let key = {
             let view = self.view.borrow();
             let address = view.hosts.get(id).map(|host| host.address.clone());
-            // The connection with a lost host is as good as dead, and a new one says so sooner.
+            // Skip the pool for a lost host: the connection is probably dead, and a new one fails faster.
             address
                 .filter(|_| id == self.id || view.is_ready(id))
                 .map(|address| (id.to_owned(), address))
         };
         let no_response = |reason: &dyn std::fmt::Display| {
             ClusterError::unavailable(format!(
-                "{} does not answer: {reason}",
+                "{} does not respond: {reason}",
                 self.view.borrow().host_name(id)
             ))
         };
@@ -218,7 +219,7 @@ impl Engines {
                     return Ok(response);
                 }
                 Err(error) if is_new => return Err(no_response(&error)),
-                // The other side has closed it while it rested.
+                // The peer closed the idle connection, so retry on a new one.
                 Err(_) => {}
             }
         }

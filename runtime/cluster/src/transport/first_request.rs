@@ -1,4 +1,4 @@
-//! The head of the first request on a connection that is otherwise forwarded unread.
+//! Reads the first request's headers on a connection that is otherwise proxied without parsing.
 
 use std::io;
 use std::time::Duration;
@@ -6,13 +6,13 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, copy, sink};
 use tokio::time::timeout;
 
-/// The store's own limits for a head.
+/// The same header size limit and timeout as the store's.
 const MAX_BYTES: usize = 40 << 10;
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(crate) struct FirstRequest {
-    /// All that was read.
+    /// All bytes read so far.
     pub(crate) bytes: Vec<u8>,
 }
 
@@ -45,7 +45,7 @@ impl FirstRequest {
         self.bytes.starts_with(b"PRI * HTTP/2.0")
     }
 
-    /// Empty if there is none.
+    /// A header's value, or empty if it is absent.
     pub(crate) fn header(&self, name: &str) -> &[u8] {
         let value = self.lines().find_map(|line| {
             let (found, rest) = line.split_at_checked(name.len())?;
@@ -55,7 +55,7 @@ impl FirstRequest {
         value.unwrap_or_default().trim_ascii()
     }
 
-    /// The request as the only one of its connection, if it reads what a member has now and waits for nothing.
+    /// If the request is a plain non-quorum, non-watch read, returns it with `Connection: close` added.
     pub(crate) fn as_stale_read(&self) -> Option<Vec<u8>> {
         let (target, _version) = str::from_utf8(self.lines().next()?)
             .ok()?
@@ -76,7 +76,7 @@ impl FirstRequest {
     }
 }
 
-/// Responds with an error, and reads on for a moment: unread bytes would make the kernel reset the connection.
+/// Sends an error response, then drains input briefly, because unread bytes would make the kernel reset the connection.
 pub(crate) async fn reject(
     client: &mut (impl AsyncRead + AsyncWrite + Unpin),
     status: http::StatusCode,

@@ -1,4 +1,4 @@
-//! One HTTP request over an open connection, and its whole response.
+//! HTTP client helpers that send a request over an open connection and buffer the response.
 
 use std::error::Error;
 use std::io;
@@ -30,12 +30,12 @@ pub(crate) struct BufferedResponse {
 }
 
 impl BufferedResponse {
-    /// Its document.
+    /// Parses the body as JSON.
     pub(crate) fn json<T: DeserializeOwned>(&self) -> io::Result<T> {
         serde_json::from_slice(&self.body).map_err(io::Error::other)
     }
 
-    /// Itself, or the engine's error.
+    /// Turns a non-2xx response into the engine's error.
     pub(crate) fn error_for_status(self) -> Result<Self, ClusterError> {
         if self.status.is_success() {
             return Ok(self);
@@ -48,7 +48,7 @@ impl BufferedResponse {
         ))
     }
 
-    /// The same for a stream of progress messages: its last line is the error, if there is one.
+    /// Checks a JSON progress stream, whose last line holds the error, if any.
     pub(crate) fn check_progress_stream(self) -> Result<(), ClusterError> {
         let body = self.error_for_status()?.body;
         let text = String::from_utf8_lossy(&body);
@@ -60,12 +60,12 @@ impl BufferedResponse {
     }
 }
 
-/// A text as a part of a path or a value of a query.
+/// Percent-encodes a path segment or query value.
 pub(crate) fn encode(text: &str) -> String {
     utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
 }
 
-/// The path of an image, whose name may have several parts.
+/// The API path for an image, keeping the slashes in its name.
 pub(crate) fn image_path(image: &str, action: &str) -> String {
     let parts: Vec<String> = image.split('/').map(encode).collect();
     format!("/images/{}/{action}", parts.join("/"))
@@ -87,7 +87,7 @@ pub(crate) async fn send_request(
     send(stream, request.map_err(io::Error::other)?, limit).await
 }
 
-/// The same for a request that is there already.
+/// Sends a prepared request and buffers its response, with a timeout.
 pub(crate) async fn send(
     stream: impl Duplex + 'static,
     mut request: Request<Full<Bytes>>,
@@ -97,11 +97,11 @@ pub(crate) async fn send(
     headers.insert(header::HOST, HeaderValue::from_static("berth"));
     headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
     let exchange = async { buffer_response(send_streaming(stream, request).await?).await };
-    let timed_out = || io::Error::new(io::ErrorKind::TimedOut, "no answer in time");
+    let timed_out = || io::Error::new(io::ErrorKind::TimedOut, "request timed out");
     timeout(limit, exchange).await.map_err(|_| timed_out())?
 }
 
-/// Sends a request and reads the head of its response. A task drives the connection while the body is read.
+/// Sends a request and reads the response headers. A background task drives the connection while the body is read.
 async fn send_streaming<B>(
     stream: impl Duplex + 'static,
     request: Request<B>,
@@ -114,7 +114,7 @@ where
     sender.send_request(request).await.map_err(io::Error::other)
 }
 
-/// Asks for a document on a connection that takes further requests afterwards.
+/// Sends a GET on a keep-alive connection.
 pub(crate) async fn get(
     sender: &mut SendRequest<Empty<Bytes>>,
     target: &str,
@@ -128,7 +128,7 @@ pub(crate) async fn get(
     buffer_response(sender.send_request(request).await.map_err(io::Error::other)?).await
 }
 
-/// Speaks HTTP on a connection.
+/// Performs the HTTP/1 handshake and spawns the connection task.
 pub(crate) async fn open<B>(stream: impl Duplex + 'static) -> io::Result<SendRequest<B>>
 where
     B: Body<Data = Bytes> + Send + 'static,
@@ -138,13 +138,13 @@ where
     let (sender, connection) = handshake.map_err(io::Error::other)?;
     tokio::spawn(async move {
         if let Err(error) = connection.await {
-            tracing::trace!(%error, "a request to an engine was cut short");
+            tracing::trace!(%error, "engine connection failed");
         }
     });
     Ok(sender)
 }
 
-/// Gets something from one engine, and gives it to another one while it comes.
+/// Streams one engine's GET response into a POST to another engine.
 pub(crate) async fn stream_between(
     source: impl Duplex + 'static,
     from: &str,
@@ -177,7 +177,7 @@ async fn buffer_response(response: Response<Incoming>) -> io::Result<BufferedRes
     Ok(BufferedResponse { status, body })
 }
 
-/// Posts a document to another host, and returns the one in its response, or its error.
+/// POSTs JSON to another host and returns the parsed response or its error.
 pub(crate) async fn post_json<T: DeserializeOwned>(
     stream: impl Duplex + 'static,
     target: &str,
@@ -198,7 +198,7 @@ pub(crate) async fn post_json<T: DeserializeOwned>(
     response.json().map_err(failed)
 }
 
-/// Like [`serde_json::from_value`], which would compile the parser of a large document a second time.
+/// Like [`serde_json::from_value`], but reuses the slice deserializer to avoid monomorphizing large types twice.
 pub(crate) fn from_value<T: serde::de::DeserializeOwned>(value: &serde_json::Value) -> serde_json::Result<T> {
     serde_json::from_slice(&serde_json::to_vec(value)?)
 }

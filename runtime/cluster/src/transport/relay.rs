@@ -1,8 +1,8 @@
 //! The keys API on a gateway: each connection is forwarded to a member of the store.
 //!
-//! The gateway uses one member at a time. Its own lease renewals go the same way, so they show within one heartbeat that this member
-//! is cut off or silent. Then all members are probed, and if another one is in a better state, the connections to the old one are
-//! closed: their clients connect again.
+//! The gateway uses one member at a time. Its own lease renewals take the same path, so a partitioned or dead
+//! member is noticed within one heartbeat. All members are then probed; if another is healthier, connections
+//! to the old one are closed and clients reconnect.
 
 use std::io;
 use std::net::SocketAddr;
@@ -26,18 +26,18 @@ use crate::transport::tls::{PeerService, PeerTransport, enable_fast_keepalive, e
 
 /// How long a member may take to report its health.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the addresses may still belong to the store that has just ended.
+/// How long to retry binding an address that the just-stopped store may still hold.
 const BIND_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a failed accept or bind.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Serves until it is dropped.
+/// A gateway's TCP proxy to the store. Runs until dropped.
 #[derive(Debug)]
 pub(crate) struct Relay {
     tasks: JoinSet<()>,
 }
 
-/// Checks the header `Host` of a request. The error is the body of the response.
+/// Validates a request's `Host` header. The error is the response body.
 pub struct HostFilter(pub Arc<HostCheck>);
 
 type HostCheck = dyn Fn(&[u8]) -> Result<(), &'static str> + Send + Sync;
@@ -54,19 +54,20 @@ pub(crate) struct Upstreams {
     transport: Arc<PeerTransport>,
     pub(crate) hosts_key: Arc<RwLock<HeaderValue>>,
     filter: Option<HostFilter>,
-    /// `HOST:PORT` of hosts with a member.
+    /// `HOST:PORT` of the member hosts.
     pub(crate) members: watch::Sender<Vec<String>>,
-    /// The id and address of one that has sent those, until the store shows it among the members, or not among the hosts.
+    /// ID and address that a member announced directly. Kept until the store confirms the address or the host
+    /// is removed.
     pub(crate) announced: watch::Sender<Option<(String, String)>>,
-    /// The one in use; empty before the first connection.
+    /// The member in use; empty before the first connection.
     current: watch::Sender<String>,
-    /// Gateways begin with different members, which share the load.
+    /// Random start index, to spread gateways across members.
     offset: usize,
     /// Notified when a request to the store has failed or is slow.
     pub(crate) probe_requested: Notify,
 }
 
-/// The state of a member, the best first.
+/// A member's health, ordered from best to worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Health {
     Healthy,
@@ -97,13 +98,13 @@ impl Relay {
         Self { tasks }
     }
 
-    /// Returns when the addresses are free. A relay that is only dropped gives them up a moment later.
+    /// Stops the relay and waits until its ports are released. Dropping it releases them slightly later.
     pub(crate) async fn stop(mut self) {
         self.tasks.shutdown().await;
     }
 }
 
-/// Takes an address that another part of this process may still hold.
+/// Binds an address, retrying while another part of this process still holds it.
 pub(crate) async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let started = Instant::now();
     loop {
@@ -117,7 +118,7 @@ pub(crate) async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
 }
 
 async fn accept(listener: TcpListener, upstreams: Arc<Upstreams>) {
-    // They end with the relay.
+    // Dropping the set aborts all connections.
     let mut connections = JoinSet::new();
     loop {
         while connections.try_join_next().is_some() {}
@@ -131,7 +132,7 @@ async fn accept(listener: TcpListener, upstreams: Arc<Upstreams>) {
                 });
             }
             Err(error) => {
-                tracing::debug!(%error, "a connection was not taken");
+                tracing::debug!(%error, "cannot accept a connection");
                 sleep(RETRY_INTERVAL).await;
             }
         }
@@ -177,7 +178,8 @@ impl Upstreams {
             .clone()
     }
 
-    /// Checks the first request, since a browser keeps a connection for one name. Returns what it has read.
+    /// Checks the `Host` header of the first request only, since browsers use a connection for one host name.
+    /// Returns the bytes read.
     async fn check_host(&self, client: &mut TcpStream) -> io::Result<Vec<u8>> {
         let Some(HostFilter(check)) = &self.filter else {
             return Ok(Vec::new());
@@ -210,7 +212,7 @@ impl Upstreams {
             enable_fast_keepalive(member.get_ref().0)?;
             member.write_all(&first).await?;
             member.flush().await?;
-            // The first choice closes no connection.
+            // Do not notify on the initial choice, which would close connections.
             self.current.send_if_modified(|current| {
                 if current.is_empty() {
                     current.clone_from(&address);
@@ -226,7 +228,7 @@ impl Upstreams {
         Err(last_error)
     }
 
-    /// Switches to the best member whenever the current one is suspected.
+    /// Switches to the healthiest member whenever a request to the current one fails or is slow.
     async fn supervise(self: Arc<Self>) {
         loop {
             self.probe_requested.notified().await;

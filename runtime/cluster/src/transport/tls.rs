@@ -1,5 +1,4 @@
-//! How hosts reach each other: TLS 1.3 with certificates of the cluster's authority. The protocol that the caller names (ALPN) says
-//! which service is behind the port.
+//! Host-to-host transport: TLS 1.3 with certificates from the cluster CA. ALPN selects the service.
 
 use std::collections::HashMap;
 use std::io;
@@ -27,13 +26,13 @@ use crate::error::ClusterError;
 use crate::identity::ca::TLS_SERVER_NAME;
 use crate::identity::local_host::{CA_CERT_FILE, ClusterDir, HOST_PEM_FILE};
 
-/// Longest way to another host: a connection and a handshake. One that is there needs milliseconds.
+/// Timeout for the TCP connect plus TLS handshake. A live host needs only milliseconds.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_000);
 
-/// Sessions with one host that can be resumed.
+/// Number of resumable TLS sessions cached per host.
 const SESSION_CACHE_SIZE: usize = 8;
 
-/// Both directions of a connection.
+/// A bidirectional byte stream.
 pub(crate) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
@@ -60,7 +59,7 @@ impl PeerService {
         }
     }
 
-    /// What a caller has named.
+    /// Maps a negotiated ALPN protocol to its service.
     pub(crate) fn from_alpn(protocol: Option<&[u8]>) -> Option<PeerService> {
         Self::ALL
             .into_iter()
@@ -68,15 +67,15 @@ impl PeerService {
     }
 }
 
-/// The files of a host, read.
+/// TLS configuration loaded from the host's certificate files.
 struct TlsConfigs {
     server: Arc<ServerConfig>,
     client: ClientConfig,
-    /// What resumes a session, by the place of its host.
+    /// TLS session caches by peer address.
     tickets: Mutex<HashMap<String, Resumption>>,
 }
 
-/// The ways of a host that belongs to a cluster.
+/// Opens and accepts TLS connections between cluster hosts.
 pub(crate) struct PeerTransport {
     dir: ClusterDir,
     current: Mutex<Arc<TlsConfigs>>,
@@ -84,7 +83,7 @@ pub(crate) struct PeerTransport {
 
 impl std::fmt::Debug for PeerTransport {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Ways").field(&self.dir).finish()
+        f.debug_tuple("PeerTransport").field(&self.dir).finish()
     }
 }
 
@@ -100,7 +99,7 @@ impl PeerTransport {
         })
     }
 
-    /// Takes new files from now on.
+    /// Reloads the certificate files for new connections.
     pub(crate) fn reload(&self) -> Result<(), ClusterError> {
         let current = Arc::new(load_configs(&self.dir)?);
         *self.current.lock().unwrap_or_else(PoisonError::into_inner) = current;
@@ -111,12 +110,12 @@ impl PeerTransport {
         Arc::clone(&self.current.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Takes calls.
+    /// A TLS acceptor for incoming peer connections.
     pub(crate) fn acceptor(&self) -> TlsAcceptor {
         TlsAcceptor::from(Arc::clone(&self.current().server))
     }
 
-    /// Calls a host at `TLS_SERVER_NAME:PORT`.
+    /// Connects to a service of the host at `TLS_SERVER_NAME:PORT`.
     pub(crate) async fn dial(
         &self,
         endpoint: &str,
@@ -124,7 +123,7 @@ impl PeerTransport {
     ) -> io::Result<TlsStream<TcpStream>> {
         let current = self.current();
         let mut config = current.client.clone();
-        // All hosts are called by one name, under which each would replace the ticket of the one before.
+        // All hosts share one TLS server name, so in a single cache their session tickets would overwrite each other.
         config.resumption = {
             let mut tickets = current.tickets.lock().unwrap_or_else(PoisonError::into_inner);
             tickets
@@ -136,7 +135,8 @@ impl PeerTransport {
         connect(endpoint, config).await
     }
 
-    /// Calls a host for a new certificate. `authority` may have ended: any certificate with its key is as good.
+    /// Connects to a host to renew a certificate. `authority` may have expired, so any CA certificate with
+    /// the same key is trusted.
     pub(crate) async fn dial_for_renewal(
         &self,
         endpoint: &str,
@@ -165,7 +165,7 @@ async fn connect(endpoint: &str, config: ClientConfig) -> io::Result<TlsStream<T
     let timed_out = || {
         io::Error::new(
             io::ErrorKind::TimedOut,
-            format!("{endpoint} did not answer in time"),
+            format!("{endpoint} did not respond in time"),
         )
     };
     timeout(CONNECT_TIMEOUT, connecting)
@@ -173,12 +173,13 @@ async fn connect(endpoint: &str, config: ClientConfig) -> io::Result<TlsStream<T
         .map_err(|_| timed_out())?
 }
 
-/// Has the kernel end a connection whose other host is gone: a stream may be silent for long.
+/// Enables TCP keepalive to detect dead peers, since streams may be idle for long.
 pub(crate) fn enable_keepalive(stream: &TcpStream) -> io::Result<()> {
     set_keepalive(stream, 10, 5, 3)
 }
 
-/// The same within 5 s, for a connection that rests for a later request: that of a lost host has to end before its lease does.
+/// Enables TCP keepalive that detects a dead peer within 5 s, so that an idle connection to a lost host fails
+/// before the lease expires.
 pub(crate) fn enable_fast_keepalive(stream: &TcpStream) -> io::Result<()> {
     set_keepalive(stream, 3, 1, 2)
 }
@@ -229,8 +230,8 @@ fn load_configs(dir: &ClusterDir) -> Result<TlsConfigs, ClusterError> {
     })
 }
 
-/// Calls a host of a cluster that is known by the fingerprint of its authority only, to join it. No time is looked at: this clock may
-/// be wrong, and the host says so.
+/// Connects for a join, trusting only the CA with this fingerprint. Validity times are ignored, so that the
+/// peer can report a wrong local clock.
 pub(crate) async fn connect_pinned(
     endpoint: &str,
     fingerprint: [u8; 32],
@@ -250,21 +251,21 @@ pub(crate) async fn connect_pinned(
     connect(endpoint, config).await
 }
 
-/// The SHA-256 of the first certificate of a PEM file.
+/// The SHA-256 fingerprint of the active CA certificate.
 pub(crate) fn fingerprint(dir: &ClusterDir) -> Result<[u8; 32], ClusterError> {
     let pem = Pem::read(&dir.path(CA_CERT_FILE)).map_err(|error| certificate_error(&error))?;
     let certificates = pem.certificates().map_err(|error| certificate_error(&error))?;
     let first = certificates.first().map(|first| Sha256::digest(first).into());
-    first.ok_or_else(|| ClusterError::unavailable("the cluster has no authority"))
+    first.ok_or_else(|| ClusterError::unavailable("the cluster has no CA certificate"))
 }
 
-/// Whether the other end of a connection is this host. Another one may have taken its address.
+/// Whether the peer's certificate belongs to host `id`. Another host may have taken over the address.
 pub(crate) fn is_host(stream: &TlsStream<TcpStream>, id: &str) -> bool {
     let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
     certificate.and_then(berth_tls::common_name).as_deref() == Some(id)
 }
 
-/// Whether a call has failed because no trusted authority has signed the other host's certificate.
+/// Whether a connection failed because the peer's certificate is not signed by a trusted CA.
 pub(crate) fn is_unknown_ca(error: &io::Error) -> bool {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
     matches!(
@@ -275,7 +276,7 @@ pub(crate) fn is_unknown_ca(error: &io::Error) -> bool {
     )
 }
 
-/// Whether a certificate holds now; how long it still does.
+/// A certificate's remaining lifetime, or `None` if it is not currently valid.
 pub(crate) fn remaining_validity(certificate: &CertificateDer<'_>) -> Option<Duration> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).ok()?;
     let valid = validity(certificate)?;
@@ -283,8 +284,8 @@ pub(crate) fn remaining_validity(certificate: &CertificateDer<'_>) -> Option<Dur
     rest.filter(|_| valid.start <= now.as_secs())
 }
 
-/// Verifies client certificates. A joining host has none, and one that was off for too long has an expired one. Those may ask for a new
-/// certificate and nothing else, which the peer server enforces.
+/// Client certificate verifier that also accepts no certificate (a joining host) or an expired one. The peer
+/// server lets such clients only request a new certificate.
 #[derive(Debug)]
 struct PeerClientVerifier(CaClientVerifier);
 
@@ -336,16 +337,16 @@ fn time_within_validity(cert: &CertificateDer<'_>) -> Result<UnixTime, Error> {
     Ok(UnixTime::since_unix_epoch(Duration::from_secs(valid.start)))
 }
 
-/// What is known of an authority.
+/// How a pinned CA is identified.
 #[derive(Debug)]
 enum CaPin {
-    /// The SHA-256 of its certificate.
+    /// SHA-256 of the CA certificate.
     Fingerprint([u8; 32]),
-    /// Its public key.
+    /// The CA's public key.
     Key(Vec<u8>),
 }
 
-/// Looks at a host that shows the certificate of its authority, which is not known here.
+/// Verifies a server against a pinned CA whose certificate the server includes in its chain.
 #[derive(Debug)]
 struct PinnedCaVerifier {
     pin: CaPin,

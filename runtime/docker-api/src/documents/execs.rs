@@ -1,9 +1,9 @@
-//! Further processes in containers as their document shows them.
+//! Converts exec instances to Docker API response objects.
 
 use berth_engine::ExecHandle;
 use berth_wire::docker::{ExecInspect, ExecProcess};
 
-/// The inspect document.
+/// Builds the exec inspect response.
 pub(crate) fn exec(found: &ExecHandle) -> ExecInspect {
     let (exec, state) = (&found.exec, found.state.borrow());
     let args = exec.config.cmd.clone().unwrap_or_default().0;

@@ -1,4 +1,4 @@
-//! Mounts of a container as its documents show them.
+//! Converts a container's mounts to Docker API `MountPoint`s.
 
 use std::path::Path;
 
@@ -6,7 +6,7 @@ use berth_engine::{Container, Volumes};
 use berth_plan::{MountSource, Propagation, UserMount};
 use berth_wire::docker::MountPoint;
 
-/// In the order of their places.
+/// A container's mount points, sorted by destination.
 pub(crate) fn mount_points(container: &Container, volumes: Volumes<'_>) -> Vec<MountPoint> {
     let origin_of = |mount: &UserMount| mount_origin(container, mount);
     let mut points: Vec<MountPoint> = container
@@ -19,13 +19,13 @@ pub(crate) fn mount_points(container: &Container, volumes: Volumes<'_>) -> Vec<M
     points
 }
 
-/// How a mount was asked for, which decides what is shown of it.
+/// How a mount was specified, which determines how it is displayed.
 enum MountOrigin<'a> {
-    /// By `-v`, with these options.
+    /// Specified with `-v`, with these options.
     Bind(&'a str),
-    /// By `--mount`.
+    /// Specified with `--mount`.
     Mount,
-    /// Otherwise: by the image, by another container, by `--tmpfs`.
+    /// From the image, `--volumes-from` or `--tmpfs`.
     Other,
 }
 
@@ -77,14 +77,14 @@ fn mount_point(mount: &UserMount, origin: MountOrigin<'_>, volumes: Volumes<'_>)
             name: volume.name.clone(),
             source: volumes.data(&volume.name).to_string_lossy().into_owned(),
             driver: "local".to_owned(),
-            // What dockerd shows of a volume of the request without options.
+            // dockerd shows mode `z` for a requested volume without options.
             mode: match origin {
                 MountOrigin::Bind("") | MountOrigin::Mount => "z".to_owned(),
                 MountOrigin::Bind(_) | MountOrigin::Other => common.mode.clone(),
             },
             ..common
         },
-        // Docker shows those of `--mount` only, and of them nothing but the place.
+        // Docker lists only tmpfs mounts from `--mount`, and only their destination.
         MountSource::Tmpfs { .. } => match origin {
             MountOrigin::Mount => MountPoint {
                 kind: "tmpfs".to_owned(),

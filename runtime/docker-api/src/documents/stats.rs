@@ -1,4 +1,4 @@
-//! What a container uses, as the document of `stats` shows it.
+//! Converts resource usage samples to `docker stats` responses.
 
 use berth_engine::{Container, Sample, clock};
 use berth_exec::IoCount;
@@ -6,7 +6,7 @@ use berth_wire::docker::{
     BlkioEntry, BlkioStats, ContainerStats, CpuStats, CpuUsage, MemoryStats, PidsStats, ThrottlingData,
 };
 
-/// The document of a container that runs; `before` is the sample before this one.
+/// Stats of a running container. `before` is the previous sample.
 pub(crate) fn from_samples(
     container: &Container,
     before: Option<&Sample>,
@@ -42,7 +42,7 @@ pub(crate) fn from_samples(
     }
 }
 
-/// The document of a container that does not run.
+/// Empty stats, for a container that is not running.
 pub(crate) fn empty(container: &Container) -> ContainerStats {
     ContainerStats {
         read: clock::render(0),

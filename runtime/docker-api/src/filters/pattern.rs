@@ -1,23 +1,23 @@
-//! Regular expressions of filters by name, as Docker takes them: `.`, `*`, `+`, `?`, `|`, groups, classes, `^`, `$` and
-//! escapes. Matching takes time in proportion to the pattern and the text, whatever either says.
+//! Regular expressions for name filters: `.`, `*`, `+`, `?`, `|`, groups, classes, `^`, `$` and escapes.
+//! Matching time is linear in the pattern and text lengths for any input.
 
 use regex::bytes::{Regex, RegexBuilder};
 
-/// Longest pattern; a longer one is none, and matches nothing.
+/// A longer pattern is invalid and matches nothing.
 const MAX_PATTERN_BYTES: usize = 256;
 
-/// Parts in parts: sixteen groups in groups, each a repeated choice of rows.
+/// Regex nesting limit: 16 nested groups of four levels each (group, repetition, alternation, concatenation).
 const MAX_NESTING_DEPTH: u32 = 4 * 16;
 
-/// What a pattern may take in memory. Without counted repetitions the longest takes far less.
+/// Size limit of a compiled regex. Without counted repetitions, even the longest pattern needs far less.
 const MAX_COMPILED_BYTES: usize = 1 << 20;
 
-/// A pattern that can be matched.
+/// A compiled name filter regex.
 #[derive(Debug)]
 pub(super) struct Pattern(Regex);
 
 impl Pattern {
-    /// Reads a pattern; none for what is no such pattern.
+    /// Compiles a pattern; `None` if it is invalid or unsupported.
     pub(super) fn parse(text: &str) -> Option<Self> {
         if text.len() > MAX_PATTERN_BYTES || !is_supported_syntax(text) {
             return None;
@@ -37,8 +37,8 @@ impl Pattern {
     }
 }
 
-/// Whether a pattern keeps to what is described above: no flags, no names of classes or boundaries, and no counted repetitions,
-/// by which a short pattern becomes a large one.
+/// Whether a pattern uses only the supported syntax: no flags, named classes, word boundaries, or counted
+/// repetitions, which can blow up its compiled size.
 fn is_supported_syntax(text: &str) -> bool {
     let (mut class, mut chars) = (false, text.chars());
     while let Some(ch) = chars.next() {

@@ -1,5 +1,5 @@
-//! How the front gets the certificates of the TCP ports: it cannot open a file. The engine looks at them, and sends what
-//! is in them at the start and after each change; what they mean is read by the front alone.
+//! Delivers TLS certificates to the front process, which cannot open files. The engine polls the files and
+//! sends their raw contents at startup and on each change; only the front process parses them.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -19,13 +19,13 @@ use crate::config::TlsFiles;
 use crate::error::DaemonError;
 use crate::tls::{TlsError, TlsMaterial, server_config};
 
-/// How often the engine looks whether the files have changed.
+/// Poll interval for changes to the certificate files.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long either half waits for the other: some megabytes between two processes.
+/// Timeout for transferring the files, at most a few megabytes, between the two processes.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Sends what the files hold, now and after each change. Returns when the front is gone.
+/// Sends the certificate files now and after each change, until the front process exits.
 pub(super) async fn send_changes(control: &ControlSocket, files: &TlsFiles) {
     let mut last_stamps = Vec::new();
     loop {
@@ -33,29 +33,31 @@ pub(super) async fn send_changes(control: &ControlSocket, files: &TlsFiles) {
             Ok(None) => {}
             Ok(Some(material)) => match timeout(TRANSFER_TIMEOUT, send(control, &material)).await {
                 Ok(Ok(())) => {}
-                Ok(Err(error)) => return tracing::debug!(%error, "the front takes no certificates"),
+                Ok(Err(error)) => {
+                    return tracing::debug!(%error, "cannot send certificates to the front process");
+                }
                 Err(_) => {
-                    tracing::warn!("the front does not take new certificates: they are sent again");
+                    tracing::warn!("timed out sending certificates to the front process; retrying");
                     last_stamps.clear();
                 }
             },
             Err(error) => tracing::error!(
                 error = chain(&error),
-                "new certificates of the TCP ports cannot be read; going on with the old ones"
+                "new certificates of the TCP ports cannot be read; keeping the old ones"
             ),
         }
         sleep(POLL_INTERVAL).await;
     }
 }
 
-/// What the files hold, if that is news. What cannot be read is told once.
+/// Reads the files if they changed. A read error is returned once per change.
 async fn read_if_changed(
     files: &TlsFiles,
     last_stamps: &mut Vec<Stamp>,
 ) -> Result<Option<TlsMaterial>, TlsError> {
     let (files, before) = (files.clone(), last_stamps.clone());
     let task = tokio::task::spawn_blocking(move || {
-        // Before the files: what changes meanwhile is read again.
+        // Stat before reading, so that a concurrent change is detected on the next poll.
         let stamps = stamps(&files.paths());
         let read = (stamps != before).then(|| TlsMaterial::read(&files));
         (stamps, read)
@@ -65,7 +67,7 @@ async fn read_if_changed(
             *last_stamps = stamps;
             read.transpose()
         }
-        // The engine ends.
+        // The engine is shutting down.
         Err(_) => Ok(None),
     }
 }
@@ -86,7 +88,7 @@ async fn send(control: &ControlSocket, material: &TlsMaterial) -> io::Result<()>
     frames.send(&mut stream).await
 }
 
-/// Takes what [`send_changes`] has announced, and makes TLS of it.
+/// Receives the files from [`send_changes`] and builds a TLS server configuration.
 pub(super) async fn receive(
     descriptors: Vec<OwnedFd>,
     files: &TlsFiles,

@@ -1,4 +1,4 @@
-//! The control socket between the halves: short messages with descriptors.
+//! The control socket between the engine and the front process: short messages with file descriptors.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
@@ -12,39 +12,39 @@ use rustix::net::{
 use tokio::io::Interest;
 use tokio::net::UnixDatagram;
 
-/// The most descriptors of one message: the unix socket and the TCP ports.
+/// Maximum file descriptors per message: the Unix socket plus the TCP listeners.
 pub(super) const MAX_DESCRIPTORS: usize = 32;
 
-/// The longest settings: they have paths.
+/// Maximum size of the settings message, which contains paths.
 pub(super) const MAX_SETTINGS_BYTES: usize = 32 * 1024;
 
-/// The longest of all other messages.
+/// Maximum size of any other control message.
 const MAX_MESSAGE_BYTES: usize = 64;
 
-/// A new request; comes with its stream.
+/// A new request. Carries the request's stream socket.
 pub(super) const REQUEST: &[u8] = b"request";
-/// The front has given up its rights and takes connections.
+/// The front process has dropped its privileges and accepts connections.
 pub(super) const READY: &[u8] = b"ready";
-/// What the files of TLS hold; comes with a stream that it is on.
+/// New TLS files. Carries a stream socket with their contents.
 pub(super) const KEYS: &[u8] = b"keys";
-/// Somebody has deleted the unix socket; comes with a new one.
+/// The Unix socket was deleted. Carries a replacement listener.
 pub(super) const SOCKET: &[u8] = b"socket";
-/// The engine ends.
+/// The engine is shutting down.
 pub(super) const STOP: &[u8] = b"stop";
 
-/// Both ends of a control socket, closed on exec.
+/// Creates the control socket pair, with close-on-exec set.
 pub(super) fn pair() -> Result<(OwnedFd, OwnedFd), Errno> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, flags, None)
 }
 
-/// Both ends of a stream. Nobody can wait on either, so that the half that did not make it is not held up.
+/// Creates a non-blocking stream socket pair, so that the receiving process cannot be stalled.
 pub(super) fn stream_pair() -> Result<(OwnedFd, OwnedFd), Errno> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     socketpair(AddressFamily::UNIX, SocketType::STREAM, flags, None)
 }
 
-/// Sends one message without waiting.
+/// Sends one message without blocking.
 pub(super) fn send(
     socket: BorrowedFd<'_>,
     bytes: &[u8],
@@ -59,7 +59,7 @@ pub(super) fn send(
     rustix::io::retry_on_intr(|| sendmsg(socket, &[IoSlice::new(bytes)], &mut ancillary, flags)).map(drop)
 }
 
-/// One message without waiting; no bytes are the end of the other half.
+/// Receives one message without blocking. An empty message means that the peer has exited.
 pub(super) fn receive(socket: BorrowedFd<'_>, max_bytes: usize) -> Result<(Vec<u8>, Vec<OwnedFd>), Errno> {
     let mut buffer = vec![0; max_bytes];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_DESCRIPTORS))];
@@ -83,30 +83,31 @@ pub(super) fn receive(socket: BorrowedFd<'_>, max_bytes: usize) -> Result<(Vec<u
     Ok((buffer, descriptors))
 }
 
-/// One half's end. The type of the library is only what waits: every message goes through the calls above.
+/// One end of the control socket. Tokio's `UnixDatagram` is used only for readiness; I/O goes through
+/// `sendmsg` and `recvmsg`.
 #[derive(Debug)]
 pub(super) struct ControlSocket(UnixDatagram);
 
 impl ControlSocket {
-    /// One end of a [`pair`]. To be called in a runtime.
+    /// Wraps one end of a [`pair`]. Must be called within a Tokio runtime.
     pub(super) fn new(socket: OwnedFd) -> io::Result<Self> {
         UnixDatagram::from_std(socket.into()).map(Self)
     }
 
-    /// Sends one message. Waits while the other half is behind.
+    /// Sends one message, waiting while the socket buffer is full.
     pub(super) async fn send(&self, bytes: &[u8], descriptors: &[BorrowedFd<'_>]) -> io::Result<()> {
         let send = || Ok(send(self.0.as_fd(), bytes, descriptors)?);
         self.0.async_io(Interest::WRITABLE, send).await
     }
 
-    /// The next message; no bytes are the end of the other half.
+    /// Receives the next message. An empty one means that the peer has exited.
     pub(super) async fn receive(&self) -> io::Result<(Vec<u8>, Vec<OwnedFd>)> {
         let receive = || Ok(receive(self.0.as_fd(), MAX_MESSAGE_BYTES)?);
         self.0.async_io(Interest::READABLE, receive).await
     }
 }
 
-/// The only descriptor of a request, when it is a stream between two processes and nothing else.
+/// Returns a message's file descriptor if there is exactly one and it is a non-listening Unix stream socket.
 pub(super) fn stream(mut descriptors: Vec<OwnedFd>) -> Option<OwnedFd> {
     let stream = descriptors.pop().filter(|_| descriptors.is_empty())?;
     let is_unix = sockopt::socket_domain(&stream) == Ok(AddressFamily::UNIX);

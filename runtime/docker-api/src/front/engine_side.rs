@@ -1,4 +1,4 @@
-//! The engine's half of a request: takes its stream from the front, and believes nothing that comes on it.
+//! The engine's side of a request: receives its stream from the front process and treats the contents as untrusted.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -23,33 +23,34 @@ use super::stream::Stream;
 use crate::http::{self, Api, Duplex, Hangup, UpgradedStream};
 use crate::socket::MAX_CONNECTIONS;
 
-/// The most requests at once: as many as both kinds of listeners let in. A front that wants more is no longer what it was.
+/// Maximum concurrent requests: the Unix and TCP connection limits combined. A front process that exceeds it
+/// is compromised.
 const MAX_REQUESTS: usize = 2 * MAX_CONNECTIONS;
 
-/// So many refusals are logged; a front that goes on is no news.
+/// Maximum number of rejected messages to log, to avoid flooding the log.
 const MAX_LOGGED_REJECTIONS: u64 = 10;
 
-/// How long the front may take to hand over a head that it has already read.
+/// Timeout for the front process to forward request headers that it has already read.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Pieces of an upload between the front and its handler.
+/// Request body chunks buffered between the front process and the handler.
 const CHUNK_QUEUE_CAPACITY: usize = 2;
 
-/// Answers what the front hands over, until the front is gone. `ready` is told when it takes connections.
+/// Serves requests from the front process until it exits. Signals `ready` once it accepts connections.
 pub(super) async fn serve(control: Arc<ControlSocket>, api: Arc<Api>, ready: oneshot::Sender<()>) {
     let permits = Arc::new(Semaphore::new(request_limit()));
     let mut ready = Some(ready);
     let mut rejected = 0_u64;
     let mut reject = || {
         if rejected < MAX_LOGGED_REJECTIONS {
-            tracing::warn!("the front handed over what is no request");
+            tracing::warn!("the front process sent an invalid request");
         }
         rejected = rejected.saturating_add(1);
     };
     loop {
         let (message, descriptors) = match control.receive().await {
             Ok(received) => received,
-            // What was too long is gone, and its descriptors are closed.
+            // The oversized message was discarded and its descriptors closed.
             Err(error) if is_too_long(&error) => {
                 reject();
                 continue;
@@ -58,7 +59,7 @@ pub(super) async fn serve(control: Arc<ControlSocket>, api: Arc<Api>, ready: one
         };
         if message == READY {
             if let Some(ready) = ready.take() {
-                // An engine that no longer waits is about to end.
+                // If the receiver is gone, the engine is shutting down.
                 let _ = ready.send(());
             }
             continue;
@@ -77,14 +78,15 @@ pub(super) async fn serve(control: Arc<ControlSocket>, api: Arc<Api>, ready: one
         let api = Arc::clone(&api);
         tokio::spawn(async move {
             if let Err(error) = handle_request(stream, api).await {
-                tracing::debug!(%error, "a request broke off");
+                tracing::debug!(%error, "request aborted");
             }
             drop(permit);
         });
     }
 }
 
-/// Requests at once: each has a descriptor, and the engine needs some for itself.
+/// The concurrent request limit. Each request uses a file descriptor, so half of `RLIMIT_NOFILE` is left for
+/// the engine.
 fn request_limit() -> usize {
     let limit = getrlimit(Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(soft, _)| soft);
     let half = usize::try_from(limit / 2).unwrap_or(usize::MAX);
@@ -131,7 +133,7 @@ async fn handle_request(stream: OwnedFd, api: Arc<Api>) -> io::Result<()> {
                 end = disconnected.as_mut() => return end,
                 () = hangup.requested() => return Ok(()),
             }
-            // A stream that is closed from here is an answer that was broken off.
+            // Let the front process close first: closing from this side signals an aborted response.
             tokio::select! {
                 _ = disconnected.as_mut() => {}
                 () = hangup.requested() => {}
@@ -139,12 +141,12 @@ async fn handle_request(stream: OwnedFd, api: Arc<Api>) -> io::Result<()> {
             return Ok(());
         }
     }
-    // A handler that asked for no stream has dropped its end.
+    // The handler has dropped the receiver if it does not want the upgraded stream.
     let _ = upgrade_tx.send(Box::new(writer));
     Ok(())
 }
 
-/// The body of a request; broken off when its sender is gone without an end.
+/// Wraps the chunk channel as a request body, which fails if the stream closes before the end frame.
 fn body(chunks: mpsc::Receiver<io::Result<Bytes>>) -> AnyBody {
     AnyBody::from_stream(stream::unfold(chunks, |mut chunks| async move {
         let chunk = chunks.recv().await?;
@@ -152,7 +154,8 @@ fn body(chunks: mpsc::Receiver<io::Result<Bytes>>) -> AnyBody {
     }))
 }
 
-/// Reads the body, then waits for the end of the stream: returns when the client is gone or the front broke the rules.
+/// Reads the request body, then waits for EOF. Returns when the client disconnects or the front process
+/// violates the protocol.
 async fn read_until_disconnect(
     reader: &mut BufReader<Stream>,
     chunks: mpsc::Sender<io::Result<Bytes>>,
@@ -160,7 +163,7 @@ async fn read_until_disconnect(
 ) -> io::Result<()> {
     loop {
         match frame::read(reader).await {
-            // A handler that wants no more of it has dropped its end.
+            // The handler drops the receiver if it does not need the rest of the body.
             Ok(Frame::Data(chunk)) => drop(chunks.send(Ok(chunk)).await),
             Ok(Frame::End) => break,
             Ok(Frame::Head(_)) => return Err(io::ErrorKind::InvalidData.into()),
@@ -171,7 +174,7 @@ async fn read_until_disconnect(
         }
     }
     drop(chunks);
-    // Nobody waits for it unless the connection becomes a stream.
+    // This signal is awaited only for connection upgrades.
     let _ = complete.send(());
     if !reader.buffer().is_empty() {
         return Err(io::ErrorKind::InvalidData.into());
@@ -188,7 +191,7 @@ async fn send(response: Response<AnyBody>, writer: &mut Stream) -> io::Result<()
     frames.head(&ForwardedResponse::new(&response, length))?;
     let mut body = response.into_body();
     if length.is_none() {
-        // The head goes out before the first piece is there: clients wait for it.
+        // Flush the headers before the first chunk is ready, because clients wait for them.
         frames.send(writer).await?;
     }
     while let Some(chunk) = body.frame().await {

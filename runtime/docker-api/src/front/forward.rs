@@ -1,4 +1,4 @@
-//! The front's half of a request: to the engine and back.
+//! The front process's side of a request: forwards it to the engine and relays the response.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -26,21 +26,21 @@ use super::frame::{self, CHUNK_BYTES, ForwardedRequest, ForwardedResponse, Frame
 use crate::http::{DrainOnDrop, Hangup};
 use crate::socket::RequestHandler;
 
-/// Answers of this length are taken whole.
+/// Responses up to this size are buffered rather than streamed.
 const MAX_BUFFERED_RESPONSE_BYTES: u64 = 64 * 1024;
 
-/// Pieces of a long answer on their way to the client; then the engine waits.
+/// Response chunks buffered for the client before backpressure reaches the engine.
 const CHUNK_QUEUE_CAPACITY: usize = 2;
 
-/// Hands requests to the engine.
+/// Forwards HTTP requests to the engine.
 #[derive(Debug)]
 pub(super) struct Forwarder {
     control: Arc<ControlSocket>,
-    /// Each connection that has become a stream has a copy.
+    /// Each upgraded connection holds a clone, so that shutdown can wait for them all.
     drain_guard: mpsc::Sender<()>,
 }
 
-/// Ends the sending of a body together with its request.
+/// Aborts the body upload task when the request is dropped.
 #[derive(Debug)]
 struct UploadGuard(Option<JoinHandle<io::Result<OwnedWriteHalf>>>);
 
@@ -53,12 +53,12 @@ impl Drop for UploadGuard {
 }
 
 impl Forwarder {
-    /// `talk` is closed when all is said.
+    /// The `drain_guard` channel closes once the forwarder and all upgraded connections are gone.
     pub(super) fn new(control: Arc<ControlSocket>, drain_guard: mpsc::Sender<()>) -> Self {
         Self { control, drain_guard }
     }
 
-    /// Hands over one request. Fails when the engine breaks off before it has answered.
+    /// Forwards one request. Fails if the engine closes the stream before responding.
     async fn serve(
         &self,
         mut request: Request<DrainOnDrop>,
@@ -75,7 +75,7 @@ impl Forwarder {
         let mut reader = BufReader::new(reader);
         let mut frames = FrameBuffer::default();
         if let Err(error) = frames.head(&forwarded) {
-            tracing::debug!(%error, "a request was not handed on");
+            tracing::debug!(%error, "cannot forward a request");
             return Ok(uri_too_long());
         }
         let body = request.into_body();
@@ -130,7 +130,7 @@ impl RequestHandler for Arc<Forwarder> {
     }
 }
 
-/// An answer of a known, short length.
+/// Reads a short response body of known length.
 async fn read_buffered_body(reader: &mut BufReader<OwnedReadHalf>, length: u64) -> io::Result<Bytes> {
     let mut bytes = BytesMut::new();
     loop {
@@ -146,7 +146,7 @@ async fn read_buffered_body(reader: &mut BufReader<OwnedReadHalf>, length: u64) 
     Ok(bytes.freeze())
 }
 
-/// Sends a body and then keeps the stream open: its end would tell the engine that the client is gone.
+/// Sends the request body and keeps the stream open, because EOF would signal a client disconnect to the engine.
 async fn send_body(
     mut frames: FrameBuffer,
     mut body: DrainOnDrop,
@@ -164,8 +164,8 @@ async fn send_body(
     Ok(writer)
 }
 
-/// Takes a long answer from the engine. When the engine breaks it off while the client takes nothing, the connection is
-/// closed from here.
+/// Streams a response body from the engine. If the engine aborts while the client is not reading, closes the
+/// client connection.
 async fn stream_response_body(
     mut reader: BufReader<OwnedReadHalf>,
     sender: mpsc::Sender<io::Result<Bytes>>,
@@ -188,7 +188,8 @@ async fn stream_response_body(
     }
 }
 
-/// The engine closes a complete answer only after this half has, so a closed stream is one that was broken off.
+/// Resolves if the engine closes the stream. That means an abort, since after a complete response the front
+/// process closes first.
 async fn wait_for_abort(reader: &OwnedReadHalf) {
     loop {
         match reader.ready(tokio::io::Interest::READABLE).await {
@@ -198,12 +199,12 @@ async fn wait_for_abort(reader: &OwnedReadHalf) {
     }
 }
 
-/// The body of a long answer.
+/// A streamed response body.
 #[derive(Debug)]
 struct StreamingBody {
     chunks: mpsc::Receiver<io::Result<Bytes>>,
     length: Option<u64>,
-    /// What must live as long as the answer.
+    /// Keeps the request stream and upload task alive until the response ends.
     _parts: (Option<OwnedWriteHalf>, UploadGuard),
 }
 
@@ -225,7 +226,7 @@ impl Body for StreamingBody {
     }
 }
 
-/// Both directions until the engine's output ends. The client's end of input ends only the input.
+/// Proxies an upgraded connection until the engine's output ends. EOF from the client only half-closes it.
 async fn proxy_upgraded(
     on_upgrade: OnUpgrade,
     mut reader: BufReader<OwnedReadHalf>,
@@ -268,6 +269,6 @@ fn not_found() -> Response<AnyBody> {
 fn uri_too_long() -> Response<AnyBody> {
     json_response(
         StatusCode::URI_TOO_LONG,
-        "{\"message\":\"the address of the request is too long\"}\n",
+        "{\"message\":\"the request URI is too long\"}\n",
     )
 }

@@ -1,5 +1,5 @@
-//! What travels on the stream of one request: frames of a kind, a length and that many bytes. Bounded, and checked by the
-//! half that has more to lose.
+//! Wire format of a request stream between the front process and the engine: type-length-value frames,
+//! size-limited and validated by the privileged side.
 
 use std::io;
 
@@ -14,34 +14,33 @@ use crate::http::{
     REGISTRY_AUTH_HEADER, REGISTRY_CONFIG_HEADER, SECRETS_HEADER, SESSION_ID_HEADER, websocket,
 };
 
-/// The longest head: one with the longest path that HTTP lets through fits.
+/// Maximum size of a header frame. Fits the longest URI that the HTTP server accepts.
 pub(super) const MAX_HEAD_FRAME_BYTES: usize = 256 * 1024;
 
-/// Bodies are cut into pieces of this length at most.
+/// Maximum payload of a data frame.
 pub(super) const CHUNK_BYTES: usize = 64 * 1024;
 
-/// Headers of an answer: the API's answers have less than ten.
+/// Maximum number of response headers. Real responses have fewer than ten.
 const MAX_HEADERS: usize = 64;
 
-/// Kind and length.
+/// Size of a frame's type and length fields.
 const FRAME_HEADER_BYTES: usize = 5;
 
 const HEAD: u8 = b'H';
 const DATA: u8 = b'D';
 const END: u8 = b'E';
 
-/// One frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Frame {
-    /// The head of a request or an answer.
+    /// Request or response headers, as JSON.
     Head(Bytes),
-    /// A piece of the body.
+    /// A chunk of the body.
     Data(Bytes),
     /// The body is complete.
     End,
 }
 
-/// A request, as far as the API looks at it.
+/// The parts of an HTTP request that the API uses, as sent to the engine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ForwardedRequest {
@@ -50,31 +49,31 @@ pub(super) struct ForwardedRequest {
     /// Path and query, still encoded.
     target: String,
     content_type: Option<String>,
-    /// The client wants the connection as a stream.
+    /// The request has an `Upgrade` header.
     upgrade: bool,
-    /// The same, as a web socket with this key.
+    /// `Sec-WebSocket-Key`, for a WebSocket upgrade.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     websocket: Option<String>,
-    /// The length of the body, where it is known.
+    /// Body length, if known.
     length: Option<u64>,
-    /// Who asks a registry.
+    /// Registry credentials (`X-Registry-Auth`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     credentials: Option<String>,
-    /// Who asks which registry, for a build.
+    /// Per-registry credentials for a build (`X-Registry-Config`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     registries: Option<String>,
-    /// What the answer may be, as browsers say it.
+    /// The `Accept` header.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     accept: Option<String>,
-    /// What a build may see and not keep.
+    /// Build secrets (`X-Berth-Secrets`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     secrets: Option<String>,
-    /// The name under which a build finds the connection.
+    /// The BuildKit session ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     session: Option<String>,
 }
 
-/// The methods of the API.
+/// HTTP methods that the API uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 enum Verb {
     Get,
@@ -84,12 +83,12 @@ enum Verb {
     Delete,
 }
 
-/// The head of an answer.
+/// Status and headers of a response from the engine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ForwardedResponse {
     status: u16,
     headers: Vec<(String, String)>,
-    /// The length of the body, where it is known.
+    /// Body length, if known.
     pub(super) length: Option<u64>,
 }
 
@@ -97,7 +96,7 @@ fn malformed(reason: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("malformed message: {reason}"))
 }
 
-/// Bodies come in pieces, heads as a whole.
+/// Maximum payload for a frame type. Bodies are chunked, but headers must fit in one frame.
 fn max_payload(kind: u8) -> usize {
     if kind == HEAD {
         MAX_HEAD_FRAME_BYTES
@@ -106,14 +105,14 @@ fn max_payload(kind: u8) -> usize {
     }
 }
 
-/// The next frame; an end of the stream in front of it is an error too.
+/// Reads the next frame. EOF before a frame is also an error.
 pub(super) async fn read<R: AsyncRead + Unpin>(reader: &mut R) -> io::Result<Frame> {
     let mut header = [0; FRAME_HEADER_BYTES];
     reader.read_exact(&mut header).await?;
     let [kind, length @ ..] = header;
     let length = usize::try_from(u32::from_le_bytes(length)).map_err(|_| malformed("length"))?;
     if length > max_payload(kind) {
-        return Err(malformed("longer than it may be"));
+        return Err(malformed("frame too large"));
     }
     match (kind, length) {
         (END, 0) => Ok(Frame::End),
@@ -131,7 +130,7 @@ pub(super) async fn read<R: AsyncRead + Unpin>(reader: &mut R) -> io::Result<Fra
     }
 }
 
-/// Frames in one buffer.
+/// A write buffer of encoded frames.
 #[derive(Debug, Default)]
 pub(super) struct FrameBuffer(Vec<u8>);
 
@@ -139,7 +138,7 @@ impl FrameBuffer {
     fn push(&mut self, kind: u8, bytes: &[u8]) -> io::Result<()> {
         let length = u32::try_from(bytes.len()).map_err(|_| malformed("length"))?;
         if bytes.len() > max_payload(kind) {
-            return Err(malformed("longer than it may be"));
+            return Err(malformed("frame too large"));
         }
         self.0.push(kind);
         self.0.extend_from_slice(&length.to_le_bytes());
@@ -151,7 +150,7 @@ impl FrameBuffer {
         self.push(HEAD, &serde_json::to_vec(head)?)
     }
 
-    /// A piece of a body, in as many frames as it needs.
+    /// Appends body data, split into as many frames as needed.
     pub(super) fn data(&mut self, bytes: &[u8]) -> io::Result<()> {
         bytes
             .chunks(CHUNK_BYTES)
@@ -162,12 +161,12 @@ impl FrameBuffer {
         self.push(END, &[])
     }
 
-    /// Enough has gathered to be worth a system call.
+    /// Whether enough is buffered to be worth a system call.
     pub(super) fn is_full(&self) -> bool {
         self.0.len() >= CHUNK_BYTES
     }
 
-    /// Sends what has gathered.
+    /// Writes out the buffered frames.
     pub(super) async fn send<W: AsyncWrite + Unpin>(&mut self, writer: &mut W) -> io::Result<()> {
         writer.write_all(&self.0).await?;
         self.0.clear();
@@ -176,7 +175,7 @@ impl FrameBuffer {
 }
 
 impl ForwardedRequest {
-    /// None for a method that the API does not have.
+    /// Returns `None` for an HTTP method that the API does not use.
     pub(super) fn new<B>(request: &Request<B>, length: Option<u64>) -> Option<Self> {
         let verb = match request.method().as_str() {
             "GET" => Verb::Get,
@@ -209,7 +208,7 @@ impl ForwardedRequest {
         })
     }
 
-    /// Reads what the other half says and believes none of it.
+    /// Parses and validates untrusted input from the front process.
     pub(super) fn parse(bytes: &[u8]) -> io::Result<Self> {
         let forwarded: Self = serde_json::from_slice(bytes)?;
         if forwarded.version != VERSION {
@@ -221,7 +220,7 @@ impl ForwardedRequest {
         Ok(forwarded)
     }
 
-    /// The request for the handlers.
+    /// Converts to an `http::Request` for the handlers.
     pub(super) fn into_request<B>(self, body: B) -> io::Result<Request<B>> {
         let mut request = Request::new(body);
         *request.method_mut() = match self.verb {
@@ -262,7 +261,7 @@ impl ForwardedRequest {
             headers.insert(UPGRADE, HeaderValue::from_static("tcp"));
         }
         if let Some(key) = self.websocket {
-            let key = HeaderValue::try_from(key).map_err(|_| malformed("key of a web socket"))?;
+            let key = HeaderValue::try_from(key).map_err(|_| malformed("WebSocket key"))?;
             websocket::set_handshake_headers(headers, key);
         }
         Ok(request)

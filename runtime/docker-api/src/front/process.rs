@@ -1,4 +1,5 @@
-//! The front itself: gives up root and all that it does not need, then serves the listeners that the engine gave it.
+//! Entry point of the front process: drops root and all unneeded privileges, then serves the listeners
+//! received from the engine.
 
 use std::io;
 use std::num::NonZero;
@@ -20,13 +21,13 @@ use crate::error::DaemonError;
 use crate::socket::{self, DRAIN_TIMEOUT, MAX_CONNECTIONS, TcpPorts};
 use crate::tls::Tls;
 
-/// Descriptors of one connection: itself, the one that is watched, and both ends of its request's stream.
+/// File descriptors per connection: the socket, a duplicate for monitoring it, and both ends of the request stream.
 const FDS_PER_CONNECTION: usize = 4;
 
-/// The most descriptors: two kinds of listeners with as many connections each, the listeners, and what the runtime has.
+/// File descriptor limit: all Unix and TCP connections, the listeners, and a reserve for the runtime.
 const MAX_OPEN_FILES: usize = 2 * MAX_CONNECTIONS * FDS_PER_CONNECTION + MAX_DESCRIPTORS + 64;
 
-/// What the engine says first; the listeners come with it, the unix socket in front.
+/// The engine's first message. It carries the listeners, Unix socket first.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Settings {
     version: u32,
@@ -50,22 +51,22 @@ impl Settings {
     }
 }
 
-/// What is there before the rights are given up.
+/// Resources acquired before dropping privileges.
 struct Listeners {
     control: OwnedFd,
     unix: StdUnixListener,
     tcp: Vec<std::net::TcpListener>,
     tls: Option<TlsFiles>,
-    /// How many threads serve: the files that tell it are out of reach later.
+    /// Worker thread count, determined early because the files that it depends on become inaccessible.
     threads: usize,
 }
 
-/// Runs a front to its end. To be called before there is a second thread; the log is the caller's.
+/// Runs the front process and exits. Call before spawning any thread; the caller sets up logging.
 pub fn run() -> ! {
     let code = match prepare().and_then(serve) {
         Ok(()) => 0,
         Err(error) => {
-            tracing::error!(error = chain(&error), "the front cannot go on");
+            tracing::error!(error = chain(&error), "the front process failed");
             1
         }
     };
@@ -76,14 +77,14 @@ fn prepare() -> Result<Listeners, DaemonError> {
     let failed = DaemonError::Front;
     berth_exec::close_inherited_fds().map_err(failed)?;
     let control = io::stdin().as_fd().try_clone_to_owned().map_err(failed)?;
-    // One end of the control socket is enough; nothing is read from standard input.
+    // Replace stdin, which is otherwise unused, so that only one descriptor refers to the control socket.
     rustix::stdio::dup2_stdin(io::stdout()).map_err(|error| failed(error.into()))?;
     let received = control::receive(control.as_fd(), MAX_SETTINGS_BYTES);
     let (message, descriptors) = received.map_err(|error| failed(error.into()))?;
     let settings: Settings = serde_json::from_slice(&message).map_err(|error| failed(error.into()))?;
     if settings.version != VERSION || settings.user == 0 || settings.group == 0 {
         return Err(failed(io::Error::other(
-            "settings of another version, or of root",
+            "settings have the wrong version or specify root",
         )));
     }
     let threads = std::thread::available_parallelism().map_or(1, NonZero::get);
@@ -108,14 +109,14 @@ fn serve(listeners: Listeners) -> Result<(), DaemonError> {
         .enable_all()
         .build()
         .map_err(DaemonError::Front)?;
-    // All threads are there, and nothing that a client sent has been read.
+    // Install the seccomp filter now: all threads exist and no client data has been read.
     berth_exec::install_seccomp_filter().map_err(DaemonError::Front)?;
     runtime.block_on(serve_listeners(listeners))
 }
 
 async fn serve_listeners(listeners: Listeners) -> Result<(), DaemonError> {
     let failed = DaemonError::Front;
-    // A supervisor sends these to all processes; the engine says when this one is to end.
+    // Ignore these signals: a supervisor sends them to all processes, but the engine decides when this one exits.
     let _ignored_signals = [
         signal(SignalKind::terminate()).map_err(failed)?,
         signal(SignalKind::interrupt()).map_err(failed)?,
@@ -139,21 +140,21 @@ async fn serve_listeners(listeners: Listeners) -> Result<(), DaemonError> {
     let (listener_tx, new_listeners) = mpsc::channel(1);
     tokio::spawn(handle_control_messages(control, stop, listener_tx, tls));
     socket::serve((unix, new_listeners), tcp, service, stopped).await;
-    // What the engine has said last is on its way to attached clients.
+    // Let the engine's final output drain to attached clients.
     drop(timeout(DRAIN_TIMEOUT, drained.recv()).await);
     Ok(())
 }
 
-/// The certificates that the front begins with.
+/// Receives the initial TLS certificates.
 async fn first_certificates(control: &ControlSocket, files: &TlsFiles) -> Result<Tls, DaemonError> {
     let (message, descriptors) = control.receive().await.map_err(DaemonError::Front)?;
     if message != KEYS {
-        return Err(DaemonError::Front(io::Error::other("no certificates came")));
+        return Err(DaemonError::Front(io::Error::other("no certificates received")));
     }
     Ok(Tls::from_config(certificates::receive(descriptors, files).await?))
 }
 
-/// Ends as the engine says, and at once when the engine is gone: nobody could answer any more.
+/// Handles control messages. Stops gracefully on request, and exits immediately if the engine is gone.
 async fn handle_control_messages(
     control: Arc<ControlSocket>,
     stop: watch::Sender<bool>,
@@ -173,13 +174,15 @@ async fn handle_control_messages(
             Ok((message, descriptors)) if message == SOCKET => {
                 let sockets = descriptors.into_iter().map(StdUnixListener::from);
                 for listener in sockets.filter_map(|socket| UnixListener::from_std(socket).ok()) {
-                    // Nobody serves any more when the front is about to end.
+                    // The receiver is gone during shutdown.
                     drop(listener_tx.send(listener).await);
                 }
             }
-            Ok((message, _)) if !message.is_empty() => tracing::debug!("an unknown word of the engine"),
+            Ok((message, _)) if !message.is_empty() => {
+                tracing::debug!("unknown control message from the engine")
+            }
             Ok(_) | Err(_) if *stop.borrow() => return,
-            // Nothing is said: the engine was who took it down.
+            // Exit without logging: the engine was the reader of stderr.
             Ok(_) | Err(_) => std::process::exit(1),
         }
     }
@@ -190,7 +193,7 @@ async fn reload_certificates(tls: &Tls, descriptors: Vec<OwnedFd>, files: &TlsFi
         Ok(config) => tls.replace(config),
         Err(error) => tracing::error!(
             error = chain(&error),
-            "new certificates of the TCP ports cannot be used; going on with the old ones"
+            "new certificates of the TCP ports cannot be used; keeping the old ones"
         ),
     }
 }

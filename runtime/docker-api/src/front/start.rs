@@ -1,4 +1,4 @@
-//! Starting the front, and ending it together with the engine.
+//! Starts the front process and stops it together with the engine.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -21,29 +21,29 @@ use crate::error::DaemonError;
 use crate::http::Api;
 use crate::socket::{DRAIN_TIMEOUT, TcpPorts};
 
-/// What lists of processes show.
+/// Process name (`argv[0]`) shown by `ps`.
 const PROCESS_NAME: &str = "berth-front";
 
-/// How long the front may take to give up its rights: it does so within milliseconds.
+/// Timeout for the front process to drop privileges and become ready, which normally takes milliseconds.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How much longer than its open requests the front may take to end; then it is killed.
+/// Extra time after draining requests before the front process is killed.
 pub(crate) const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Of the engine's variables the front gets these: for its log, and for its libraries. Others may hold secrets.
+/// Environment variables passed to the front process, for logging and shared libraries. Others may contain secrets.
 const INHERITED_ENV_VARS: [&str; 3] = ["BERTH_LOG", "RUST_BACKTRACE", "LD_LIBRARY_PATH"];
 
-/// A front that runs.
+/// A running front process.
 #[derive(Debug)]
 pub(crate) struct FrontProcess {
     child: Child,
     control: Arc<ControlSocket>,
-    /// What the front is to know of; it cannot read them.
+    /// TLS files to send to the front process, which cannot read them itself.
     tls: Option<TlsFiles>,
 }
 
-/// Starts a front and gives it the listeners. To be called in a runtime, on a thread that lives as long as the engine: the kernel
-/// ends the front together with that thread.
+/// Starts the front process and passes it the listeners. Call within a Tokio runtime, on a thread that lives
+/// as long as the engine: the kernel kills the process when that thread exits.
 pub(crate) fn start(
     executable: &Path,
     user: FrontUser,
@@ -75,7 +75,7 @@ fn spawn(executable: &Path, settings: &Settings, listeners: &[OwnedFd]) -> io::R
         .arg0(PROCESS_NAME)
         .arg(FRONT_MODE)
         .current_dir("/")
-        // What ends the engine in a terminal is not for the front: open requests are to end first.
+        // Use a separate process group, so that Ctrl-C reaches only the engine and open requests can finish.
         .process_group(0)
         .stdin(Stdio::from(far))
         .stdout(Stdio::null())
@@ -91,7 +91,7 @@ fn spawn(executable: &Path, settings: &Settings, listeners: &[OwnedFd]) -> io::R
 }
 
 impl FrontProcess {
-    /// Answers the front's requests until told to stop; `lost` says that it ended by itself.
+    /// Serves the front process's requests until stopped. Sets `lost` if the process exits unexpectedly.
     pub(crate) async fn supervise(
         mut self,
         api: Arc<Api>,
@@ -115,16 +115,16 @@ impl FrontProcess {
             () = sending => {}
             () = passing_listeners => {}
             () = served.as_mut() => {
-                tracing::error!("the process that clients talk to has ended: so does the engine");
+                tracing::error!("the API front-end process has exited; stopping the engine");
                 lost.send_replace(true);
             }
             () = stopped => {
-                // A front that takes nothing is killed below.
+                // An unresponsive front process is killed below.
                 if let Ok(Err(error)) = timeout(EXIT_TIMEOUT, self.control.send(STOP, &[])).await {
-                    tracing::debug!(%error, "the front has gone first");
+                    tracing::debug!(%error, "the front process has already exited");
                 }
                 if timeout(DRAIN_TIMEOUT + EXIT_TIMEOUT, served).await.is_err() {
-                    tracing::warn!("the front did not end in time");
+                    tracing::warn!("the front process did not exit in time");
                 }
             }
         }
@@ -133,8 +133,8 @@ impl FrontProcess {
         if let Ok(Ok(status)) = ended
             && !status.success()
         {
-            // A call that its filter forbids ends it by SIGSYS.
-            tracing::warn!(%status, "the front has ended");
+            // A system call blocked by seccomp kills the process with SIGSYS.
+            tracing::warn!(%status, "the front process exited");
         }
         if let Some(stderr) = stderr {
             drop(timeout(EXIT_TIMEOUT, stderr).await);
@@ -142,7 +142,7 @@ impl FrontProcess {
     }
 }
 
-/// Gives new listeners of the unix socket to the front, as long as there is one.
+/// Passes recreated Unix socket listeners to the front process.
 async fn send_new_listeners(control: &ControlSocket, mut new_listeners: mpsc::Receiver<UnixListener>) {
     while let Some(listener) = new_listeners.recv().await {
         let sent = match listener.into_std() {
@@ -156,12 +156,12 @@ async fn send_new_listeners(control: &ControlSocket, mut new_listeners: mpsc::Re
     std::future::pending().await
 }
 
-/// Waits until the front takes connections.
+/// Waits until the front process accepts connections.
 pub(crate) async fn wait_ready(ready: oneshot::Receiver<()>) -> Result<(), DaemonError> {
     let failed = |text| DaemonError::Front(io::Error::other(text));
     match timeout(START_TIMEOUT, ready).await {
         Ok(Ok(())) => Ok(()),
-        Ok(Err(_)) => Err(failed("it ended; its own message is in the log")),
-        Err(_) => Err(failed("it does not become ready")),
+        Ok(Err(_)) => Err(failed("exited during startup; see its message in the log")),
+        Err(_) => Err(failed("did not become ready in time")),
     }
 }

@@ -1,5 +1,5 @@
-//! What a front says on standard error, on its way to the log: lines of text, marked as the front's and not without end.
-//! The front has no descriptor of the log: it could fill its disk, or make lines of others.
+//! Copies the front process's stderr to the log, prefixed and rate-limited. With direct access to the log, it
+//! could fill the disk or forge lines.
 
 use std::io::{self, Write as _};
 use std::os::fd::OwnedFd;
@@ -9,32 +9,31 @@ use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe::Receiver;
 use tokio::time::Instant;
 
-/// The longest line; the rest of a longer one is another.
+/// Longer lines are split.
 const MAX_LINE_BYTES: usize = 4096;
 
-/// What a front may say in one [`RATE_WINDOW`]. More is left out, and that is told.
+/// Maximum output per [`RATE_WINDOW`]. The excess is dropped, with a notice in the log.
 const MAX_BYTES_PER_WINDOW: usize = 64 * 1024;
 const RATE_WINDOW: Duration = Duration::from_secs(1);
 
-/// What stands in front of each line.
 const LINE_PREFIX: &[u8] = b"front: ";
 
-/// Takes down what is said until the front ends. To be called in a runtime.
+/// Forwards stderr until the front process exits. Must be called within a Tokio runtime.
 pub(super) async fn forward(pipe: OwnedFd) {
     let Ok(mut pipe) = Receiver::from_owned_fd(pipe) else {
-        return tracing::warn!("what the front says is lost");
+        return tracing::warn!("cannot read the front process's stderr");
     };
     let mut lines = LineBuffer::new();
     let mut buffer = [0; MAX_LINE_BYTES];
     while let Ok(count @ 1..) = pipe.read(&mut buffer).await {
         let out = lines.feed(&buffer[..count], Instant::now());
-        // A log that cannot be written has no place to say so.
+        // There is nowhere to report a failed log write.
         drop(io::stderr().write_all(&out));
     }
     drop(io::stderr().write_all(&lines.flush_line()));
 }
 
-/// What was said and not yet written.
+/// Line buffer and rate limiter for the front process's stderr.
 struct LineBuffer {
     line: Vec<u8>,
     window_start: Instant,
@@ -52,20 +51,20 @@ impl LineBuffer {
         }
     }
 
-    /// What of it can be written now.
+    /// Consumes input and returns the complete lines that may be logged now.
     fn feed(&mut self, bytes: &[u8], now: Instant) -> Vec<u8> {
         let mut out = Vec::new();
         if now.duration_since(self.window_start) >= RATE_WINDOW {
             (self.window_start, self.remaining_bytes) = (now, MAX_BYTES_PER_WINDOW);
             if std::mem::take(&mut self.has_dropped) {
                 out.extend_from_slice(LINE_PREFIX);
-                out.extend_from_slice(b"more than is taken down was said here\n");
+                out.extend_from_slice(b"output dropped by the rate limit\n");
             }
         }
         for byte in bytes {
             match byte {
                 b'\n' => out.append(&mut self.flush_line()),
-                // Nothing that a terminal would obey.
+                // Replace control characters, so that no terminal escapes get through.
                 0..=0x1f | 0x7f => self.line.push(b'?'),
                 _ => self.line.push(*byte),
             }
@@ -76,7 +75,7 @@ impl LineBuffer {
         out
     }
 
-    /// The line as it is, if there is one and room for it.
+    /// Flushes the buffered line, if any and if the rate limit allows.
     fn flush_line(&mut self) -> Vec<u8> {
         let line = std::mem::take(&mut self.line);
         if line.is_empty() {
@@ -121,10 +120,7 @@ mod tests {
         );
         let later = window_start + RATE_WINDOW;
         let output = String::from_utf8(lines.feed(b"\nafter\n", later)).expect("text");
-        assert_eq!(
-            output,
-            "front: more than is taken down was said here\nfront: after\n"
-        );
+        assert_eq!(output, "front: output dropped by the rate limit\nfront: after\n");
         assert_eq!(lines.feed(b"more\n", later + RATE_WINDOW), b"front: more\n");
     }
 }

@@ -1,5 +1,5 @@
-//! The engine's end of a request's stream. The front may have kept a descriptor of the same end and may change its flags:
-//! no call here waits, whatever they are.
+//! The engine's end of a request stream. The front process may keep a duplicate descriptor and clear
+//! `O_NONBLOCK`, so all I/O uses `MSG_DONTWAIT`.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -14,14 +14,14 @@ use tokio::net::UnixStream;
 
 use crate::http::ClientSocket;
 
-/// Both directions; a clone is the same stream, and it is closed with its last clone.
+/// A shared handle to the socket, which closes when the last clone is dropped.
 #[derive(Debug, Clone)]
 pub(crate) struct Stream(Arc<UnixStream>);
 
 impl Stream {
-    /// To be called in a runtime.
+    /// Must be called within a Tokio runtime.
     pub(super) fn new(socket: OwnedFd) -> io::Result<Self> {
-        // The runtime wants it so; nothing here relies on it.
+        // Tokio requires non-blocking mode, but this code does not rely on it.
         rustix::io::ioctl_fionbio(&socket, true)?;
         let stream = UnixStream::from_std(StdStream::from(socket))?;
         Ok(Self(Arc::new(stream)))

@@ -1,4 +1,4 @@
-//! What the engine takes from a front that has turned against it: nothing but requests.
+//! Tests that the engine accepts only valid requests from a compromised front process.
 
 use std::io::{Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
@@ -11,7 +11,7 @@ use super::frame::{
     self, CHUNK_BYTES, ForwardedRequest, ForwardedResponse, Frame, FrameBuffer, MAX_HEAD_FRAME_BYTES,
 };
 
-/// A frame by hand.
+/// Encodes a frame without validation.
 fn raw(kind: u8, length: u32, bytes: &[u8]) -> Vec<u8> {
     [&[kind], &length.to_le_bytes()[..], bytes].concat()
 }
@@ -42,16 +42,13 @@ async fn oversized_and_unknown_frames_are_rejected() {
         ),
         (
             raw(b'H', to_u32(MAX_HEAD_FRAME_BYTES + 1), b"abc"),
-            "malformed message: longer than it may be",
+            "malformed message: frame too large",
         ),
         (
             raw(b'D', to_u32(CHUNK_BYTES + 1), b"abc"),
-            "malformed message: longer than it may be",
+            "malformed message: frame too large",
         ),
-        (
-            raw(b'H', u32::MAX, b""),
-            "malformed message: longer than it may be",
-        ),
+        (raw(b'H', u32::MAX, b""), "malformed message: frame too large"),
         (raw(b'E', 1, b"x"), "malformed message: unknown kind"),
         (raw(b'D', 0, b""), "malformed message: unknown kind"),
         (raw(b'G', 3, b"GET"), "malformed message: unknown kind"),
@@ -183,7 +180,7 @@ async fn a_message_that_is_too_long_is_an_error() {
     assert!(bytes.is_empty() && descriptors.is_empty());
 }
 
-/// Heads that were damaged anywhere are read or refused, and nothing else happens.
+/// A header frame corrupted at any byte is either parsed or rejected, without a panic.
 #[tokio::test]
 async fn corrupted_frames_do_not_panic() {
     let request = Request::post("/v1.41/containers/create?name=x")

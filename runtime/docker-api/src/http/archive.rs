@@ -1,4 +1,4 @@
-//! Files of a container: stat, archives out of it and into it, its changes, and all of it.
+//! Container filesystem routes: stat, archive download and upload, changes and export.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -18,16 +18,16 @@ use super::transfer::{ChunkWriter, Hangup};
 use super::{Api, ApiResult, body, empty, json};
 use crate::error::Failure;
 
-/// Pieces of an archive between the packer and the socket; then the packer waits for the client.
+/// Archive chunks buffered before the writer blocks on the client.
 const CHUNK_QUEUE_CAPACITY: usize = 16;
 
-/// Gathered before it is handed on.
+/// Write buffer size for an archive.
 const CHUNK_BYTES: usize = 64 * 1024;
 
-/// The bit of Go's file modes that means a directory.
+/// Go's `os.ModeDir` bit.
 const GO_MODE_DIR: u32 = 1 << 31;
 
-/// What clients look for to know what is at a path.
+/// Response header with the stat information of a path.
 const PATH_STAT_HEADER: &str = "X-Docker-Container-Path-Stat";
 
 pub(crate) async fn stat(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult {
@@ -71,7 +71,7 @@ pub(crate) async fn put(api: &Arc<Api>, id: &str, params: &Params, request: Requ
 
 pub(crate) async fn export(api: &Arc<Api>, id: &str, hangup: Hangup) -> ApiResult {
     let permit = api.transfers.acquire().await?;
-    // Once the answer has begun no failure can be told.
+    // Prepare first: errors cannot be reported once the response has started.
     let files = api.engine.containers().files(id).await?;
     let idle_timeout = files.stall_policy(&api.transfers);
     let export = files.export().await?;
@@ -126,8 +126,7 @@ async fn stat_header(files: &Files, path: &str) -> Result<HeaderValue, Failure> 
     })
 }
 
-/// A body that is written by a thread which may block. An archive that cannot be finished ends without its end, so that
-/// the client notices.
+/// Streams an archive written by a blocking thread. On failure the body is aborted, so that the client notices.
 pub(super) fn archive_response(
     (permit, idle_timeout): (OwnedSemaphorePermit, StallPolicy),
     hangup: Hangup,
@@ -142,7 +141,7 @@ pub(super) fn archive_response(
         if let Err(error) = written {
             tracing::debug!(%error, "an archive was not finished");
             let reason = Err(io::Error::other(error.to_string()));
-            // A client that has gone needs no reason, and one that takes nothing gets none.
+            // If the client is not reading, the error cannot be queued, so close the connection.
             if let Err(TrySendError::Full(_)) = failed.try_send(reason) {
                 hangup.hang_up();
             }

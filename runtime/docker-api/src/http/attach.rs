@@ -1,4 +1,4 @@
-//! attach: the connection becomes the input and output of a container or an exec.
+//! Attach: hijacks the connection for the stdio of a container or exec instance.
 
 use std::sync::Arc;
 
@@ -40,13 +40,13 @@ pub(crate) async fn attach(
     Ok(respond(session, on_upgrade, permit))
 }
 
-/// A place for one client.
+/// Acquires a permit for one attached client.
 pub(super) fn acquire_attach_permit(api: &Arc<Api>) -> Result<OwnedSemaphorePermit, Failure> {
     let permit = Arc::clone(&api.attach_permits).try_acquire_owned();
     permit.map_err(|_| Failure::TooManyAttached(MAX_ATTACHED))
 }
 
-/// The answer that becomes a session; without an upgrade it is a body of output only.
+/// Builds the response for an attach session. Without an upgrade, it streams output only, as the body.
 pub(super) fn respond(
     session: Session,
     on_upgrade: Option<Upgrade>,
@@ -58,7 +58,7 @@ pub(super) fn respond(
     tokio::spawn(async move {
         let socket = on_upgrade.send_buffer();
         match on_upgrade.connection().await {
-            // A client that goes away in the middle is no failure of anybody's.
+            // A client disconnect is not an error.
             Ok(connection) => drop(session.run(connection, &socket).await),
             Err(error) => tracing::debug!(%error, "a client left before its connection was upgraded"),
         }
@@ -67,7 +67,7 @@ pub(super) fn respond(
     upgrade_response()
 }
 
-/// The answer behind which the connection is a raw stream.
+/// The `101` response that turns the connection into a raw stream.
 pub(super) fn upgrade_response() -> Response<Body> {
     let mut response = with_raw_stream_type(Response::new(Body::empty()));
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
@@ -111,7 +111,7 @@ pub(super) async fn open(
             stderr,
             raw,
         };
-        // Begun first: its end may be quick.
+        // Start waiting before attaching, because the container may exit quickly.
         let run = containers.wait(&container.id, Condition::RunOver).await?;
         let (output, process) = containers.attach(&container.id, attach).await?.into_split();
         ended = Some(run.finished().map(drop).boxed().shared());

@@ -1,4 +1,4 @@
-//! Request bodies: small JSON documents as a whole, archives as a stream for a blocking reader.
+//! Request bodies: JSON is buffered, and archives are streamed to a blocking reader.
 
 use std::io;
 
@@ -12,20 +12,20 @@ use tokio::sync::mpsc;
 
 use crate::error::Failure;
 
-/// The largest JSON document: a create request may carry a whole seccomp profile, or all ports there are. Longer ones are refused.
+/// Maximum JSON body size. A create request may contain a full seccomp profile or every port.
 const MAX_JSON_BYTES: usize = 16 * 1024 * 1024;
 
-/// A client that stops in the middle of one holds its memory for this long.
+/// How long a client may stall in the middle of a JSON body while holding its buffer.
 const STALL_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 
-/// Pieces of an upload between the socket and the extractor; then the client waits.
+/// Upload chunks buffered for the extractor before backpressure reaches the client.
 const CHUNK_QUEUE_CAPACITY: usize = 16;
 
-/// The whole body, up to the limit of a JSON document.
+/// Reads the whole body, up to the JSON size limit.
 pub(crate) async fn bytes(request: Request<Body>) -> Result<Bytes, Failure> {
     let mut body = request.into_body();
     let mut bytes = BytesMut::new();
-    let stalled = |_| Failure::Body("nothing came for a minute".to_owned());
+    let stalled = |_| Failure::Body("no data received for a minute".to_owned());
     while let Some(frame) = tokio::time::timeout(STALL_TIMEOUT, body.frame())
         .await
         .map_err(stalled)?
@@ -53,7 +53,7 @@ pub(crate) async fn json<T: DeserializeOwned>(request: Request<Body>) -> Result<
     Ok(serde_json::from_slice(&bytes(request).await?)?)
 }
 
-/// The body for a blocking reader, which waits for its client.
+/// Adapts the request body to a blocking reader.
 pub(crate) fn reader(request: Request<Body>, idle_timeout: StallPolicy) -> ChunkReader {
     let (sender, chunks) = mpsc::channel(CHUNK_QUEUE_CAPACITY);
     let mut body = request.into_body();
@@ -69,7 +69,7 @@ pub(crate) fn reader(request: Request<Body>, idle_timeout: StallPolicy) -> Chunk
                 Ok(None) => return,
                 Err(error) => return drop(sender.send(Err(error)).await),
             };
-            // Trailers say nothing here; a reader that stopped early wants no more.
+            // Ignore trailers, and stop if the reader was dropped.
             if let Ok(chunk) = chunk
                 && sender.send(Ok(chunk)).await.is_err()
             {

@@ -1,4 +1,4 @@
-//! build: an image of a Dockerfile, told in the words that clients look for.
+//! `POST /build`: builds an image from a Dockerfile, with the progress output that Docker clients expect.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,10 +18,11 @@ use super::registry::pull_lines;
 use super::{Api, ApiResult, buildkit, transfer};
 use crate::error::Failure;
 
-/// Who asks which registry, as clients send it.
+/// Header with per-registry credentials.
 pub(crate) const REGISTRY_CONFIG_HEADER: &str = "x-registry-config";
 
-/// Secrets of `RUN --mount=type=secret`: a document of their contents by id, in base64. Only our own client sends it.
+/// Header with the secrets for `RUN --mount=type=secret`: base64 JSON that maps IDs to contents. Only Berth's
+/// client sends it.
 pub(crate) const SECRETS_HEADER: &str = "x-berth-secrets";
 
 pub(super) async fn build(api: &Arc<Api>, params: &Params, request: Request<Body>) -> ApiResult {
@@ -37,7 +38,7 @@ pub(super) async fn build(api: &Arc<Api>, params: &Params, request: Request<Body
         return buildkit::build(api, params, build).await;
     }
     if !params.text("remote").is_empty() {
-        return Err(Failure::Unsupported("a build from the files of another host"));
+        return Err(Failure::Unsupported("a remote build context"));
     }
     let is_quiet = params.flag("q");
     let context = transfer::archive_upload(api, request).await?;
@@ -76,18 +77,18 @@ fn parse_build_request(params: &Params, headers: &HeaderMap) -> Result<BuildRequ
         no_cache: params.flag("nocache"),
         pull: params.flag("pull"),
         host_config: host_config(params)?,
-        // What cannot be read says that nobody has logged in.
+        // Treat an unparsable header as no credentials.
         credentials: decode_map_header::<Credentials>(header(REGISTRY_CONFIG_HEADER)).unwrap_or_default(),
         secrets: decode_map_header::<String>(secrets)?
             .into_iter()
             .map(|(id, secret)| (id, secret.into_bytes()))
             .collect(),
-        // Our own client says them in the archive.
+        // Berth's client sends named contexts inside the archive.
         contexts: BTreeMap::new(),
     })
 }
 
-/// A parameter that is a document; nothing is as good as an empty one.
+/// Parses a JSON query parameter. A missing one yields the default.
 fn json_param<T: DeserializeOwned + Default>(params: &Params, name: &'static str) -> Result<T, Failure> {
     match params.text(name) {
         "" | "null" => Ok(T::default()),
@@ -108,7 +109,7 @@ fn int_param(params: &Params, name: &'static str) -> Result<i64, Failure> {
     }
 }
 
-/// What the containers of the steps have.
+/// The `HostConfig` for build step containers.
 fn host_config(params: &Params) -> Result<HostConfig, Failure> {
     let hosts: Vec<String> = params
         .all("extrahosts")
@@ -135,7 +136,7 @@ fn host_config(params: &Params) -> Result<HostConfig, Failure> {
     })
 }
 
-/// Clients find the id of the image in just these words.
+/// Renders a build event in Docker's exact wording, from which clients parse the image ID.
 fn progress_messages(event: BuildEvent, is_quiet: bool) -> Vec<ProgressMessage> {
     if is_quiet {
         let id = if let BuildEvent::Built(id) = event {

@@ -1,5 +1,5 @@
-//! Connections of clients that build with BuildKit: buildx and Compose. On one they ask, on the other they are asked. Docker's
-//! own client without buildx, up to 20.10, asks in the words of the first builder instead.
+//! BuildKit endpoints. buildx and Compose open a control connection (`/grpc`) and a session connection
+//! (`/session`). The Docker CLI without buildx, up to 20.10, uses the classic `/build` route instead.
 
 use std::sync::Arc;
 
@@ -21,10 +21,10 @@ use super::upgrade::{Duplex, Upgrade};
 use super::{Api, ApiResult};
 use crate::error::Failure;
 
-/// What a request of the first builder's says when BuildKit is meant.
+/// Value of the `version` parameter of `/build` that selects BuildKit.
 pub(super) const VERSION: &str = "2";
 
-/// Where such a build has its files from: the client's session.
+/// Value of the `remote` parameter when the context comes from the client's session.
 pub(super) const REMOTE: &str = "client-session";
 
 /// Builds for a client without buildx.
@@ -50,7 +50,7 @@ pub(super) async fn build(api: &Arc<Api>, params: &Params, request: BuildRequest
     .await
 }
 
-/// What the client draws comes as it would from BuildKit.
+/// Renders a build update as the progress message that dockerd sends for BuildKit.
 fn progress_message(update: BuildUpdate, is_quiet: bool) -> ProgressMessage {
     let aux_message = |id: &str, aux| ProgressMessage {
         id: Some(id.to_owned()),
@@ -67,7 +67,7 @@ fn progress_message(update: BuildUpdate, is_quiet: bool) -> ProgressMessage {
     }
 }
 
-/// Turns the connection into one for gRPC, on which the client asks.
+/// Upgrades the connection to gRPC, with the daemon as server.
 pub(super) fn grpc(api: &Arc<Api>, params: &Params, request: Request<Body>) -> ApiResult {
     let image_source = super::hosts::image_source(api, params);
     let buildkit = api.buildkit.clone();
@@ -76,7 +76,7 @@ pub(super) fn grpc(api: &Arc<Api>, params: &Params, request: Request<Body>) -> A
     })
 }
 
-/// Turns the connection into one for gRPC, on which the client answers.
+/// Upgrades the connection to gRPC, with the client as server.
 pub(super) fn session(api: &Arc<Api>, request: Request<Body>) -> ApiResult {
     let id = request.headers().get(SESSION_ID_HEADER);
     let id = id.and_then(|id| id.to_str().ok()).unwrap_or_default().to_owned();
@@ -86,7 +86,7 @@ pub(super) fn session(api: &Arc<Api>, request: Request<Body>) -> ApiResult {
     })
 }
 
-/// Such a connection takes a place as long as it lasts.
+/// Upgrades the connection and runs `work` on it, holding an attach permit until it closes.
 fn spawn_upgraded<W>(
     api: &Arc<Api>,
     mut request: Request<Body>,
@@ -96,7 +96,9 @@ where
     W: Future<Output = ()> + Send,
 {
     if !request.headers().contains_key(header::UPGRADE) {
-        return Err(Failure::Unsupported("a call of BuildKit without an upgrade"));
+        return Err(Failure::Unsupported(
+            "a BuildKit request without a connection upgrade",
+        ));
     }
     let permit = acquire_attach_permit(api)?;
     let upgrade = Upgrade::from_request(&mut request);

@@ -1,4 +1,4 @@
-//! Room in the kernel for what a client has not read yet.
+//! Socket-level access to a client connection: send buffer size and disconnect detection.
 
 use std::fmt;
 use std::os::fd::AsFd;
@@ -8,29 +8,29 @@ use std::time::Duration;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::sockopt::set_socket_send_buffer_size_force;
 
-/// What may wait there for one client, in bytes: more than the last words of a process on their way to a slow reader.
+/// Send buffer size at shutdown, large enough for a process's final output to a slow client.
 const SHUTDOWN_SEND_BUFFER_BYTES: usize = 8 * 1024 * 1024;
 
-/// How often the client of a silent process is checked for having disconnected.
+/// How often to check for a client disconnect while the process produces no output.
 const DISCONNECT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The connection that a request came by, as far as its room goes.
+/// A handle to the socket that a request arrived on.
 #[derive(Clone, Default)]
 pub(crate) struct ClientSocket(Option<Arc<dyn AsFd + Send + Sync>>);
 
 impl fmt::Debug for ClientSocket {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_tuple("SendRoom").finish_non_exhaustive()
+        formatter.debug_tuple("ClientSocket").finish_non_exhaustive()
     }
 }
 
 impl ClientSocket {
-    /// That of a connection which somebody else reads and writes.
+    /// Wraps a connection whose I/O is done elsewhere.
     pub(crate) fn new(connection: Arc<impl AsFd + Send + Sync + 'static>) -> Self {
         Self(Some(connection))
     }
 
-    /// Resolves when the client has closed the connection in both directions. One that has closed its input may still read.
+    /// Resolves when the client has fully closed the connection. A half-closed client may still be reading.
     pub(crate) async fn disconnected(&self) {
         let Some(stream) = &self.0 else {
             return std::future::pending().await;
@@ -44,7 +44,7 @@ impl ClientSocket {
         }
     }
 
-    /// Has the kernel take what still waits for the client, and deliver it also when this process is gone.
+    /// Enlarges the send buffer, so that the kernel delivers pending output even after this process exits.
     pub(crate) fn grow_send_buffer(&self) {
         let result = self
             .0

@@ -1,4 +1,4 @@
-//! commit: a container becomes an image.
+//! `POST /commit`: creates an image from a container.
 
 use std::sync::Arc;
 
@@ -36,13 +36,13 @@ pub(crate) async fn commit(api: &Arc<Api>, params: &Params, request: Request<Bod
     json(StatusCode::CREATED, &IdResponse { id })
 }
 
-/// Clients put several instructions into one parameter, one a line.
+/// Clients may put several Dockerfile instructions in one parameter, one per line.
 fn lines(text: &str) -> Vec<String> {
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
     lines.map(ToOwned::to_owned).collect()
 }
 
-/// Old clients write `m`.
+/// Old clients send the comment as parameter `m`.
 fn comment(params: &Params) -> &str {
     match params.text("comment") {
         "" => params.text("m"),

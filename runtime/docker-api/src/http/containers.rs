@@ -1,4 +1,4 @@
-//! The container list, the inspect document and prune.
+//! Container list and inspect routes.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::documents;
 use crate::error::Failure;
 use crate::filters::{FilterError, Filters, name_matches};
 
-/// The filters of the list.
+/// Filter keys that the container list supports.
 const LIST_FILTERS: [&str; 15] = [
     "ancestor",
     "before",
@@ -31,7 +31,7 @@ const LIST_FILTERS: [&str; 15] = [
     "volume",
 ];
 
-/// The states that the status filter takes.
+/// Valid values of the `status` filter.
 const STATES: [&str; 7] = [
     "created",
     "restarting",
@@ -42,7 +42,7 @@ const STATES: [&str; 7] = [
     "dead",
 ];
 
-/// What the health filter takes.
+/// Valid values of the `health` filter.
 const HEALTH: [&str; 4] = ["starting", "healthy", "unhealthy", "none"];
 
 pub(crate) async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {
@@ -85,7 +85,7 @@ pub(crate) async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {
     json(StatusCode::OK, &rows)
 }
 
-/// What each container has changed, and all that it sees.
+/// Fills in each container's writable layer size and total root filesystem size.
 pub(super) async fn add_sizes(api: &Arc<Api>, rows: &mut [ContainerSummary]) -> Result<(), Failure> {
     let ids = rows.iter().map(|row| row.id.clone()).collect();
     let sizes = api.engine.containers().writable_layer_sizes(ids).await?;
@@ -102,7 +102,7 @@ pub(super) fn saturating_i64(size: u64) -> i64 {
     i64::try_from(size).unwrap_or(i64::MAX)
 }
 
-/// A status asked for looks at stopped containers too.
+/// A `status` filter also includes stopped containers.
 fn has_status_filter(filters: &Filters) -> bool {
     filters.values("status").is_some()
 }
@@ -124,7 +124,7 @@ fn check_values(filters: &Filters) -> Result<(), FilterError> {
             return Err(FilterError::Health(value.clone()));
         }
     }
-    // Not even 1 and 0, here.
+    // Unlike other boolean filters, `is-task` rejects `1` and `0`.
     let mut tasks = filters.values("is-task").into_iter().flatten();
     if let Some(task) = tasks.find(|task| !["true", "false"].contains(&task.as_str())) {
         return Err(FilterError::Flag("is-task".to_owned(), task.clone()));
@@ -141,7 +141,7 @@ fn check_values(filters: &Filters) -> Result<(), FilterError> {
     Ok(())
 }
 
-/// A port or a range of them with its protocol, as filters name them: `80`, `80/udp`, `8000-8010/tcp`.
+/// Parses a port filter value: `80`, `80/udp` or `8000-8010/tcp`.
 fn parse_port_range(text: &str) -> Result<(std::ops::RangeInclusive<u16>, &str), String> {
     let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
     if ports.is_empty() {
@@ -206,7 +206,7 @@ fn matches_filters(filters: &Filters, container: &Container, images: &ImageNames
         "" | "default" => "bridge",
         other => other,
     };
-    // Published are ports of the host, exposed those of the container.
+    // `publish` matches host ports, and `expose` matches container ports.
     let has_port = |wanted: &String, published: bool| {
         parse_port_range(wanted).is_ok_and(|(span, protocol)| {
             container.ports().iter().any(|found| {
@@ -246,7 +246,7 @@ fn matches_filters(filters: &Filters, container: &Container, images: &ImageNames
         && filters.any("is-task", |task| task == "false")
 }
 
-/// Whether it has a volume, by its name, a path of the host, or anything at a place.
+/// Whether the `volume` filter matches a mount's volume name, host path or destination.
 fn matches_volume_filter(filters: &Filters, container: &Container, volumes: Volumes<'_>) -> bool {
     filters.values("volume").is_none()
         || documents::mount_points(container, volumes).iter().any(|point| {

@@ -1,4 +1,4 @@
-//! create: a request, its image, a container.
+//! `POST /containers/create`.
 
 use std::sync::Arc;
 
@@ -36,7 +36,8 @@ pub(crate) async fn create(api: &Arc<Api>, params: &Params, request: Request<Bod
     )
 }
 
-/// The id that the cluster has given a container or a network. It names directories and interfaces, so nothing else passes.
+/// The cluster-assigned ID of a container or network. It is used in directory and interface names, so only 64
+/// hex digits are accepted.
 pub(super) fn assigned_id(params: &Params) -> Result<Option<String>, Failure> {
     let Some(id) = params.get("berth-id") else {
         return Ok(None);
@@ -50,7 +51,7 @@ pub(super) fn assigned_id(params: &Params) -> Result<Option<String>, Failure> {
     })
 }
 
-/// Only this host's own platform can be had.
+/// Rejects any platform other than the host's.
 pub(super) fn check_platform(platform: &str) -> Result<(), Failure> {
     if is_host_platform(platform) {
         return Ok(());

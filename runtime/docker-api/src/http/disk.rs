@@ -1,4 +1,4 @@
-//! system df: what takes how much of the disk.
+//! `GET /system/df`: disk usage.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ pub(crate) async fn usage(api: &Arc<Api>) -> ApiResult {
     let images = listed.iter().map(|image| {
         let mut row = super::images::summary(image, image.names.clone(), image.digests.clone());
         row.containers = users.get(image.id.as_str()).copied().unwrap_or_default();
-        // Only whole images share here: a layer is one image's or several's.
+        // Shared size is all or nothing: an image counts as shared only if other images use all its layers.
         let shared = image.layers.iter().all(|layer| layers[layer.as_str()] > 1);
         row.shared_size = if shared { saturating_i64(image.size) } else { 0 };
         row
@@ -53,7 +53,7 @@ pub(crate) async fn usage(api: &Arc<Api>) -> ApiResult {
     )
 }
 
-/// All volumes, with who uses them.
+/// All volumes, with their sizes and reference counts.
 async fn volume_usage(api: &Arc<Api>) -> Result<Vec<DiskVolume>, Failure> {
     let used = api.engine.volumes().used().await?;
     let known = api.engine.volumes().sizes().await?;

@@ -1,4 +1,4 @@
-//! distribution: what a registry has under a name. Clients ask for it when they have pushed an image.
+//! `GET /distribution/NAME/json`: an image's descriptor from its registry. Clients request it after a push.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! The rest of a request that was answered before it was read. A client that still sends would find the connection closed,
-//! and not the answer: the rest is taken and thrown away, in limited size and time.
+//! Drains the unread body of a request that got an early response, within size and time limits. Otherwise a
+//! client that is still sending would see a closed connection instead of the response.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -11,13 +11,13 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use tokio::runtime::Handle;
 
-/// As much of a rest is taken, in bytes; a client that sends more sees a closed connection.
+/// Maximum bytes to drain. A client that sends more sees a closed connection.
 const MAX_DRAIN_BYTES: usize = 256 * 1024 * 1024;
 
-/// As long is waited for it.
+/// Maximum time spent draining a request body.
 const BODY_DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A request's body whose rest is read when it is dropped early.
+/// A request body that is drained in the background if dropped early.
 #[derive(Debug)]
 pub(crate) struct DrainOnDrop<B: Body<Data = Bytes> + Send + Unpin + 'static = Incoming>(Option<B>);
 

@@ -1,4 +1,4 @@
-//! Refusals as HTTP answers: the only place that chooses status codes.
+//! Converts errors to HTTP responses and chooses their status codes.
 
 use axum::body::Body;
 use berth_engine::{
@@ -11,7 +11,8 @@ use http::{HeaderValue, Response, StatusCode, header};
 
 use crate::error::Failure;
 
-/// The answer that a failure becomes. The content type must be exactly this one: the CLI compares it as text.
+/// Builds the error response. The content type must be exactly `application/json`, because the Docker CLI
+/// compares it as a string.
 pub(crate) fn response(failure: &Failure) -> Response<Body> {
     let status = status(failure);
     if status.is_server_error() {

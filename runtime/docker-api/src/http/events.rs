@@ -1,4 +1,4 @@
-//! events: what happened, and what happens.
+//! `GET /events`: past and live events.
 
 use std::io;
 use std::pin::pin;
@@ -18,7 +18,7 @@ use super::{Api, ApiResult};
 use crate::error::Failure;
 use crate::filters::Filters;
 
-/// The filters of the stream.
+/// Filter keys that the event stream supports.
 const FILTERS: [&str; 10] = [
     "container",
     "daemon",
@@ -32,7 +32,7 @@ const FILTERS: [&str; 10] = [
     "volume",
 ];
 
-/// Lines on their way to a listener; then its events wait where they are.
+/// Encoded events buffered per client. Further events wait in the subscription queue.
 const LINE_QUEUE_CAPACITY: usize = 64;
 
 type LineSender = mpsc::Sender<io::Result<Bytes>>;
@@ -51,7 +51,7 @@ pub(crate) fn events(api: &Arc<Api>, params: &Params) -> ApiResult {
         until.is_none_or(|until| event.time_nano <= until) && matches_filters(&filters, event)
     };
     let (mut history, live_events) = api.engine.events().subscribe(Box::new(wanted));
-    // Whoever names no time wants to hear of what happens from now on.
+    // Without `since` or `until`, send only new events.
     let first = since.or(until.map(|_| 0)).unwrap_or(i64::MAX);
     history.retain(|event| event.time_nano >= first);
     let (sender, lines) = mpsc::channel(LINE_QUEUE_CAPACITY);
@@ -68,7 +68,7 @@ pub(crate) fn events(api: &Arc<Api>, params: &Params) -> ApiResult {
     Ok::<Response<Body>, _>(response)
 }
 
-/// A time that limits the events. Unlike that of logs, 0 is one.
+/// Parses `since` or `until`. Unlike for logs, 0 is a real timestamp.
 fn time_bound(params: &Params, name: &'static str) -> Result<Option<i64>, Failure> {
     match params.text(name) {
         "0" => Ok(Some(0)),
@@ -76,7 +76,7 @@ fn time_bound(params: &Params, name: &'static str) -> Result<Option<i64>, Failur
     }
 }
 
-/// Tells of all events until the time is over, and breaks off behind them when some are missing.
+/// Streams events until the deadline. Ends with an error if events were dropped because the client was too slow.
 async fn stream_events(
     history: Vec<Arc<EventMessage>>,
     mut live_events: mpsc::Receiver<Arc<EventMessage>>,
@@ -95,7 +95,7 @@ async fn stream_events(
             biased;
             event = live_events.recv() => event,
             () = &mut deadline, if !is_over => {
-                // Those that wait are from before.
+                // Events already queued predate the deadline, so drain them.
                 is_over = true;
                 live_events.close();
                 continue;
@@ -107,7 +107,7 @@ async fn stream_events(
         }
     }
     if !is_over {
-        let missing = io::Error::other("events are missing: they were not read for too long");
+        let missing = io::Error::other("events were dropped because the client was too slow");
         drop(lines.send(Err(missing)).await);
     }
 }
@@ -120,7 +120,7 @@ async fn send(lines: &LineSender, event: &EventMessage) -> bool {
     lines.send(line.map_err(io::Error::other)).await.is_ok()
 }
 
-/// Returns when the moment is over; never without one.
+/// Sleeps until the `until` timestamp, or forever if there is none.
 async fn sleep_until_timestamp(until: Option<i64>) {
     match until {
         Some(until) => {
@@ -188,7 +188,7 @@ mod tests {
         }
     }
 
-    /// The ids of the events that a client gets which reads late, and whether its stream breaks off.
+    /// Returns how many events a late reader receives, and whether its stream ends with an error.
     async fn read_late(count: usize, is_slow: bool, deadline: impl Future<Output = ()>) -> (usize, bool) {
         let (sender, live_events) = mpsc::channel(count);
         for _ in 0..count {

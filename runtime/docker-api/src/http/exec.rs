@@ -1,4 +1,4 @@
-//! exec: another process in a running container, made, started and looked at.
+//! Exec routes: create, start, inspect and resize.
 
 use std::sync::Arc;
 
@@ -35,7 +35,7 @@ pub(crate) async fn start(api: &Arc<Api>, id: &str, mut request: Request<Body>) 
     };
     let (detach, raw) = (start.detach, start.tty);
     let pending = api.engine.execs().claim(id, start).await?;
-    // Nobody stays with one that is detached.
+    // A detached exec has no attached client.
     let live = if detach {
         None
     } else {
@@ -46,21 +46,22 @@ pub(crate) async fn start(api: &Arc<Api>, id: &str, mut request: Request<Body>) 
     if let (Some(on_upgrade), false) = (on_upgrade, detach) {
         tokio::spawn(async move {
             let socket = on_upgrade.send_buffer();
-            // The answer goes out first: output that comes with it is lost on clients that read too much (docker-py).
+            // Send the response headers before starting the process: docker-py reads ahead and loses output
+            // that arrives with them.
             let connection = on_upgrade.connection().await;
             let session = launch(pending, live, output).await;
             match (session, connection) {
-                // A client that goes away in the middle is no failure of anybody's.
+                // A client disconnect is not an error.
                 (Ok(Some(session)), Ok(connection)) => drop(session.run(connection, &socket).await),
-                (Ok(_), Err(error)) => tracing::debug!(%error, "a client left before its exec began"),
-                (Err(error), _) => tracing::debug!(%error, "an exec did not begin"),
+                (Ok(_), Err(error)) => tracing::debug!(%error, "client disconnected before its exec started"),
+                (Err(error), _) => tracing::debug!(%error, "exec failed to start"),
                 (Ok(None), Ok(_)) => {}
             }
             drop(permit);
         });
         return Ok(upgrade_response());
     }
-    // On its own: what has begun comes to its end, also without its client.
+    // Spawned so that a client disconnect does not cancel the launch.
     let running = tokio::spawn(launch(pending, live, output));
     let session = running.await.map_err(|_| Failure::Stopping)??;
     match (session, permit) {
@@ -69,8 +70,8 @@ pub(crate) async fn start(api: &Arc<Api>, id: &str, mut request: Request<Body>) 
     }
 }
 
-/// Starts it. A client that waits for its output gets the reason of a failure as output, as Docker does; nobody waits for one
-/// that is detached.
+/// Starts the exec process. As in Docker, an attached client receives a launch error as output; for a
+/// detached exec it is returned.
 async fn launch(
     pending: ClaimedExec,
     live: Option<Attached>,

@@ -1,4 +1,4 @@
-//! Requests about other hosts: docker's `swarm` and `node`, and Berth's own. Somebody else answers them.
+//! Delegates the `swarm`, `node` and `/berth` routes to the cluster.
 
 use std::sync::Arc;
 
@@ -9,16 +9,15 @@ use http::{Request, StatusCode};
 use super::{Api, ApiResult, Params, json, unsupported};
 use crate::error::Failure;
 
-/// What an engine without a store in its process says.
+/// Error for `swarm init` or `join` on an engine whose process has no store.
 const NO_STORE_MESSAGE: &str = "a host of a cluster has store and engine in one process, on the same data. With the package: \
     systemctl disable --now berth-store berth-engine && systemctl enable --now berth";
 
-/// The first segments of the paths that the cluster answers.
+/// First path segments of the routes that the cluster handles.
 pub(super) const PREFIXES: [&str; 7] = [
     "swarm", "nodes", "services", "tasks", "secrets", "configs", "berth",
 ];
 
-/// The longest request.
 const MAX_BODY_BYTES: usize = 1 << 20;
 
 pub(super) async fn handle(api: &Arc<Api>, path: &[&str], request: Request<Body>) -> ApiResult {
@@ -41,7 +40,7 @@ pub(super) async fn handle(api: &Arc<Api>, path: &[&str], request: Request<Body>
     }
 }
 
-/// The images of all hosts, for a build that has come through the cluster socket.
+/// The cluster-wide image source, if the build came through the cluster socket.
 pub(super) fn image_source(api: &Api, params: &Params) -> Option<Arc<dyn ImageSource>> {
     api.hosts
         .as_ref()

@@ -1,4 +1,4 @@
-//! Which request about images goes where; names have slashes.
+//! Routing under `/images`, where names may contain slashes.
 
 use std::sync::Arc;
 

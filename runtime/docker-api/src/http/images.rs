@@ -38,7 +38,7 @@ pub(crate) async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {
     let until = until_filter(&filters)?;
     let parents = api.engine.images().parents().await?;
     let with_children: BTreeSet<&String> = parents.values().collect();
-    // What others were made of and nobody calls by a name.
+    // Intermediate images: untagged parents of other images.
     let is_intermediate = |image: &Image| is_dangling(image) && with_children.contains(&image.id);
     let rows: Vec<ImageSummary> = images
         .iter()
@@ -47,7 +47,7 @@ pub(crate) async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {
         .filter(|image| before.is_none_or(|before| created(image) < before))
         .filter(|image| until.is_none_or(|until| created(image) < until))
         .filter(|image| {
-            // One that a registry has named by its digest counts as either.
+            // An image with only a digest reference matches both `dangling=true` and `dangling=false`.
             filters.any("dangling", |dangling| match dangling.as_str() {
                 "true" | "1" => image.names.is_empty(),
                 _ => !is_dangling(image),
@@ -72,7 +72,7 @@ pub(crate) async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {
     json(StatusCode::OK, &rows)
 }
 
-/// The moment before which images must have been made that are wanted.
+/// The earliest `until` filter value. Matching images were created before it.
 fn until_filter(filters: &Filters) -> Result<Option<i64>, Failure> {
     let texts = filters.values("until").into_iter().flatten();
     let timestamps =
@@ -80,7 +80,7 @@ fn until_filter(filters: &Filters) -> Result<Option<i64>, Failure> {
     Ok(timestamps.collect::<Result<Vec<_>, _>>()?.into_iter().min())
 }
 
-/// Nobody calls it by a name.
+/// Whether an image has neither tags nor digests.
 pub(super) fn is_dangling(image: &Image) -> bool {
     image.names.is_empty() && image.digests.is_empty()
 }
@@ -112,7 +112,7 @@ fn size(image: &Image) -> i64 {
     i64::try_from(image.size).unwrap_or(i64::MAX)
 }
 
-/// An image under some of its names.
+/// Builds an image list entry with the given tags and digests.
 pub(super) fn summary(image: &Image, names: Vec<String>, digests: Vec<String>) -> ImageSummary {
     let (tags, digests) = if is_dangling(image) {
         (vec!["<none>:<none>".to_owned()], vec!["<none>@<none>".to_owned()])
@@ -170,7 +170,7 @@ pub(crate) async fn inspect(api: &Arc<Api>, reference: &str) -> ApiResult {
     json(StatusCode::OK, &document)
 }
 
-/// The newest step first. Only that one has an id: the images in between are not there.
+/// Image history, newest first. Only the newest entry has an ID, because intermediate images are not stored.
 pub(crate) async fn history(api: &Arc<Api>, reference: &str) -> ApiResult {
     let image = api.engine.images().find(reference).await?;
     let steps = api.engine.images().history(&image.id).await?;
@@ -207,10 +207,10 @@ pub(crate) async fn create(api: &Arc<Api>, params: &Params, request: Request<Bod
     }
 }
 
-/// What is to become of the archive from a source.
+/// Parses the options of an image import from `source`.
 fn import_options(params: &Params, source: &str) -> Result<Import, Failure> {
     let text = params.text("platform");
-    // Others do not run here, whatever their processor is.
+    // Only Linux images are accepted, for any CPU architecture.
     let platform = parse_platform(text).filter(|platform| platform.os == "linux");
     Ok(Import {
         name: reference(params.text("repo"), params.text("tag")),
@@ -237,7 +237,7 @@ async fn import_url(api: &Arc<Api>, params: &Params, source: &str) -> ApiResult 
     let (sender, events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
     let engine = api.engine.clone();
     let work = async move {
-        // Whoever has gone hears of nothing.
+        // Send errors mean that the client has disconnected.
         let _ = sender.send(format!("Downloading from {url}")).await;
         let image = engine.images().import_url(&url, options).await?;
         let _ = sender.send(image.id).await;
@@ -260,7 +260,7 @@ async fn import(api: &Arc<Api>, params: &Params, request: Request<Body>) -> ApiR
     Ok::<Response<Body>, _>(response)
 }
 
-/// Repository and tag in one reference; either may carry the tag.
+/// Joins `repo` and `tag` into one reference. The repository may already include the tag.
 pub(super) fn reference(repository: &str, tag: &str) -> Option<String> {
     match (repository, tag) {
         ("", _) => None,

@@ -1,4 +1,4 @@
-//! start, stop, restart, kill, rename, remove.
+//! Container lifecycle routes: start, stop, restart, kill, rename and remove.
 
 use std::sync::Arc;
 
@@ -12,10 +12,10 @@ use super::params::Params;
 use super::{Api, ApiResult, body, empty, quirks};
 use crate::error::Failure;
 
-/// From this version on a start takes no configuration.
+/// API minor version from which a start request may not have a body.
 const START_WITHOUT_BODY: u32 = 24;
 
-/// The longest body, in bytes, that says nothing; dockerd's. Many clients send `{}`.
+/// Like dockerd, treat a body up to this size as empty. Many clients send `{}`.
 const MAX_EMPTY_BODY_BYTES: usize = 7;
 
 pub(crate) async fn start(api: &Arc<Api>, id: &str, minor: u32, request: Request<Body>) -> ApiResult {
@@ -31,8 +31,7 @@ pub(crate) async fn start(api: &Arc<Api>, id: &str, minor: u32, request: Request
     Ok(change_response(api.engine.containers().start(id).await?))
 }
 
-/// The host's part of the configuration that came with the start takes the place of the stored one, as far as it says
-/// something.
+/// Merges the non-empty `HostConfig` fields of a legacy start request into the stored configuration.
 async fn configure(api: &Arc<Api>, id: &str, host: Map<String, Value>) -> Result<(), Failure> {
     let containers = api.engine.containers();
     let container = containers.find(id).await?.container;
@@ -40,7 +39,7 @@ async fn configure(api: &Arc<Api>, id: &str, host: Map<String, Value>) -> Result
     let changes_network = overrides.contains_key("Links") || overrides.contains_key("NetworkMode");
     let mut stored = serde_json::to_value(&container.host_config)?;
     if let Value::Object(stored) = &mut stored {
-        // Documents write them in a form that no request has.
+        // Stored links use the inspect format, which requests do not accept.
         stored.remove("Links");
         stored.extend(overrides);
     }
@@ -69,7 +68,7 @@ pub(crate) async fn kill(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult
     let text = params.text("signal");
     let signal = match signal(params) {
         Ok(signal) => signal.unwrap_or(SIGKILL),
-        // A number that no signal has is told apart from a name that is none.
+        // An unsupported signal number gets a different error than an unknown signal name.
         Err(Failure::BadSignal(_)) if text.parse::<i32>().is_ok_and(|number| number != 0) => {
             return Err(Failure::NoSuchSignal {
                 container: id.to_owned(),
@@ -108,7 +107,7 @@ async fn change(api: &Arc<Api>, id: &str, change: Change) -> ApiResult {
     Ok(change_response(api.engine.containers().change(id, change).await?))
 }
 
-/// Clients are told whether it was so already.
+/// Responds with 204 if the state changed, or 304 if it did not.
 fn change_response(is_new: bool) -> Response<Body> {
     empty(if is_new {
         StatusCode::NO_CONTENT

@@ -1,4 +1,4 @@
-//! logs: what to read of a container's log.
+//! `GET /containers/ID/logs`.
 
 use std::sync::Arc;
 
@@ -13,13 +13,13 @@ use super::params::Params;
 use super::{Api, ApiResult};
 use crate::error::Failure;
 
-/// What is sent to a browser beside the lines: they are text, whatever a container writes.
+/// Headers that make a browser treat logs as plain text, whatever the container wrote.
 const PLAIN_TEXT: [(HeaderName, &str); 2] = [
     (CONTENT_TYPE, "text/plain; charset=utf-8"),
     (X_CONTENT_TYPE_OPTIONS, "nosniff"),
 ];
 
-/// Whether a person reads the answer, in a browser: nothing else asks for pages.
+/// Whether the client is a browser, i.e. it accepts `text/html`.
 fn is_browser(headers: &HeaderMap) -> bool {
     let wanted = headers.get_all(ACCEPT).iter();
     wanted
@@ -56,7 +56,7 @@ pub(crate) async fn logs(api: &Arc<Api>, id: &str, params: &Params, headers: &He
     Ok(response)
 }
 
-/// A body of the pieces that come out of a channel.
+/// A response body that streams chunks from a channel.
 pub(crate) fn channel_body<T, E>(output: mpsc::Receiver<Result<T, E>>) -> Body
 where
     T: Into<bytes::Bytes> + Send + 'static,
@@ -67,12 +67,12 @@ where
     }))
 }
 
-/// A number of lines; what is not a number means all of them.
+/// Parses `tail`. Anything but a number means all lines.
 fn tail(text: &str) -> Option<u64> {
     text.parse().ok()
 }
 
-/// A point in time; 0 and nothing mean "no limit".
+/// Parses a timestamp parameter. Empty or 0 means no limit.
 pub(crate) fn timestamp_param(params: &Params, name: &'static str) -> Result<Option<i64>, Failure> {
     match params.text(name) {
         "" | "0" => Ok(None),

@@ -1,4 +1,4 @@
-//! metrics: figures of the engine and its containers in the text format of Prometheus.
+//! Engine and container metrics in the Prometheus text format.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use http::{HeaderValue, Response, header};
 
 use super::{Api, ApiResult};
 
-/// Containers whose figures are read for one answer; the newest ones, for each takes a dozen files of the kernel.
+/// Only this many containers, the newest, are sampled per scrape, because each needs about a dozen kernel files.
 const MAX_CONTAINERS: usize = 1000;
 
 pub(crate) async fn metrics(api: &Arc<Api>) -> ApiResult {
@@ -32,7 +32,7 @@ pub(crate) async fn metrics(api: &Arc<Api>) -> ApiResult {
     page.head(
         "gauge",
         name,
-        "How often the policy of a container has started it again since somebody last started it.",
+        "Restarts by the restart policy since the container was last started manually.",
     );
     for container in containers.iter().take(MAX_CONTAINERS) {
         page.sample(name, &container_labels(container), container.run.restart_count);
@@ -95,7 +95,7 @@ fn write_relay_metrics(page: &mut Page, slots: &RelaySlots) {
     page.head(
         "gauge",
         name,
-        "Clients that the engine itself passes on: on published ports of IPv6, and through links to services of other hosts.",
+        "Clients proxied by the engine itself: on published IPv6 ports, and through links to services on other hosts.",
     );
     for (protocol, slots) in kinds {
         page.sample(name, &[("protocol", protocol)], slots.in_use());
@@ -104,14 +104,14 @@ fn write_relay_metrics(page: &mut Page, slots: &RelaySlots) {
     page.head(
         "counter",
         name,
-        "How often such a connection had to wait, or a client of UDP found no free place, since there were too many.",
+        "Times a proxied connection had to wait, or a UDP client was rejected, because the client limit was reached.",
     );
     for (protocol, slots) in kinds {
         page.sample(name, &[("protocol", protocol)], slots.total_exhausted_count());
     }
     page.counter(
         "berth_engine_dropped_datagrams_total",
-        "Datagrams to such ports that were dropped: the kernel had no room for them, or a client of UDP found no free place.",
+        "Datagrams to proxied ports dropped because the kernel buffer was full or the UDP client limit was reached.",
         slots.udp.total_dropped(),
     );
 }

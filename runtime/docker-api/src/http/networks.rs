@@ -21,7 +21,7 @@ use crate::filters::{FilterError, Filters, name_matches};
 const LIST_FILTERS: [&str; 7] = ["dangling", "driver", "id", "label", "name", "scope", "type"];
 const PRUNE_FILTERS: [&str; 3] = ["label", "label!", "until"];
 
-/// Everything below `/networks`.
+/// Routes requests under `/networks`.
 pub(crate) async fn route(
     api: &Arc<Api>,
     method: &str,
@@ -33,7 +33,7 @@ pub(crate) async fn route(
         ("GET", []) => list(api, params).await,
         ("POST", ["create"]) => create(api, params, request).await,
         ("POST", ["prune"]) => prune(api, params).await,
-        // `docker inspect X` asks for every kind of thing; a miss must be 404.
+        // `docker inspect X` tries every object type, so a miss must be a 404.
         ("GET", [name]) => inspect(api, name).await,
         ("POST", [name, "connect"]) => connect(api, name, request).await,
         ("POST", [name, "disconnect"]) => disconnect(api, name, request).await,
@@ -138,7 +138,7 @@ async fn prune(api: &Arc<Api>, params: &Params) -> ApiResult {
     )
 }
 
-/// `docker rm --link /web/db`: the container stays, its link goes.
+/// `docker rm --link /web/db`: removes the link but not the container.
 pub(crate) async fn unlink(api: &Arc<Api>, parent: &str, alias: &str, params: &Params) -> ApiResult {
     if !params.flag("link") {
         return Err(Failure::NoSuchPage);
@@ -231,7 +231,7 @@ fn pseudo_network_resource(name: &str, id: &str) -> NetworkResource {
     }
 }
 
-/// Which status a refusal has.
+/// Maps a network error to its HTTP status.
 pub(super) fn status(failure: &NetworkFailure) -> StatusCode {
     match failure {
         NetworkFailure::NotFound(_) | NetworkFailure::NoEndpoint(_) | NetworkFailure::NoDriver(_) => {

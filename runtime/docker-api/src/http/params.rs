@@ -1,8 +1,8 @@
-//! Query parameters as Docker's clients write them.
+//! Query parameter parsing, following Docker's conventions.
 
 use percent_encoding::percent_decode_str;
 
-/// The parameters of a request in their order; keys may repeat.
+/// A request's query parameters, in order. Keys may repeat.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Params {
     pairs: Vec<(String, String)>,
@@ -44,7 +44,7 @@ impl Params {
             .collect()
     }
 
-    /// Docker's reading of a boolean: a few words are false, everything else is true.
+    /// Parses a boolean as Docker does: empty, `0`, `no`, `false` and `none` are false, anything else is true.
     pub(crate) fn flag(&self, key: &str) -> bool {
         let value = self.text(key).trim().to_ascii_lowercase();
         !matches!(value.as_str(), "" | "0" | "no" | "false" | "none")

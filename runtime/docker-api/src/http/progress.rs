@@ -1,4 +1,4 @@
-//! Answers that tell how far something is, line by line. Until the first line a failure is an ordinary one.
+//! Streaming JSON progress responses. An error before the first message becomes a normal HTTP error.
 
 use std::future::Future;
 
@@ -14,15 +14,15 @@ use tokio::task::JoinHandle;
 use super::ApiResult;
 use crate::error::Failure;
 
-/// Messages that wait for a slow client.
+/// Progress events buffered for a slow client.
 pub(super) const EVENT_QUEUE_CAPACITY: usize = 64;
 
-/// Digits of a digest that people see.
+/// Number of digest digits to display.
 const SHORT_DIGEST_LEN: usize = 12;
 
 type OperationTask = JoinHandle<Result<(), berth_engine::Failure>>;
 
-/// Ends the work when the client goes away.
+/// Aborts the task when the client disconnects.
 struct AbortOnDrop(OperationTask);
 
 impl Drop for AbortOnDrop {
@@ -31,13 +31,13 @@ impl Drop for AbortOnDrop {
     }
 }
 
-/// A digest as people see it.
+/// Abbreviates a digest for display.
 pub(super) fn short_digest(digest: &str) -> String {
     let digits = digest.strip_prefix("sha256:").unwrap_or(digest);
     digits.chars().take(SHORT_DIGEST_LEN).collect()
 }
 
-/// Does some work and answers with what it tells.
+/// Runs `work` and streams its events as progress messages.
 pub(super) async fn stream_progress<E: Send + 'static>(
     work: impl Future<Output = Result<(), berth_engine::Failure>> + Send + 'static,
     mut events: mpsc::Receiver<E>,
@@ -77,7 +77,7 @@ fn json_response(body: Body) -> Response<Body> {
     response
 }
 
-/// What a client ends with after a build whose command has failed.
+/// The exit code for the client after a failed build command.
 fn exit_code(failure: &berth_engine::Failure) -> Option<i64> {
     if let berth_engine::Failure::Build(failure) = failure {
         failure.code()
@@ -95,18 +95,18 @@ pub(super) fn error_message(message: String, code: Option<i64>) -> ProgressMessa
     }
 }
 
-/// Each document is a line; clients of old want both signs at its end.
+/// Encodes one JSON message per line. Old clients require CRLF.
 fn encode(messages: &[ProgressMessage]) -> Bytes {
     let mut bytes = Vec::new();
     for message in messages {
-        // A document of strings and numbers can be written.
+        // Serializing strings and numbers cannot fail.
         bytes.extend(serde_json::to_vec(message).unwrap_or_default());
         bytes.extend_from_slice(b"\r\n");
     }
     bytes.into()
 }
 
-/// Text that clients show as it is.
+/// A `stream` message, which clients print verbatim.
 pub(super) fn stream_message(text: impl Into<String>) -> ProgressMessage {
     ProgressMessage {
         stream: Some(text.into()),
@@ -114,7 +114,7 @@ pub(super) fn stream_message(text: impl Into<String>) -> ProgressMessage {
     }
 }
 
-/// A line with words only.
+/// A message with only a `status` text.
 pub(super) fn status(text: impl Into<String>) -> ProgressMessage {
     ProgressMessage {
         status: Some(text.into()),

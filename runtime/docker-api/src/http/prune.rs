@@ -1,4 +1,4 @@
-//! Prunes: what nobody needs any more goes.
+//! Prune routes for containers, images and the build cache.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ const BUILD_FILTERS: [&str; 12] = [
     "until",
 ];
 
-/// The moment before which something must have been made to be pruned.
+/// Parses the `until` filter: only objects created before it are pruned.
 pub(super) fn until(filters: &Filters) -> Result<Option<i64>, Failure> {
     let mut values = filters.values("until").into_iter().flatten();
     let (Some(text), None) = (values.next(), values.next()) else {
@@ -63,7 +63,7 @@ pub(crate) async fn containers(api: &Arc<Api>, params: &Params) -> ApiResult {
 pub(crate) async fn images(api: &Arc<Api>, params: &Params) -> ApiResult {
     let filters = Filters::parse(params.text("filters"), &IMAGE_FILTERS)?;
     let until = until(&filters)?;
-    // Only those without a name, unless told otherwise.
+    // Prune only untagged images, unless `dangling=false`.
     let all = filters
         .values("dangling")
         .is_some_and(|values| values.iter().any(|value| value == "false" || value == "0"));
@@ -86,7 +86,7 @@ pub(crate) async fn images(api: &Arc<Api>, params: &Params) -> ApiResult {
     )
 }
 
-/// What builds keep so that they need not do it again.
+/// Prunes the build cache.
 pub(crate) async fn build(api: &Arc<Api>, params: &Params) -> ApiResult {
     Filters::parse(params.text("filters"), &BUILD_FILTERS)?;
     let (keys, reclaimed) = api.engine.images().prune_build_cache().await?;

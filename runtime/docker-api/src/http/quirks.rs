@@ -1,8 +1,8 @@
-//! What requests of API 1.18 and older say elsewhere, or not at all. Pure.
+//! Compatibility with request formats of API 1.18 and older.
 
 use serde_json::{Map, Value};
 
-/// Settings that stood at the top level of a create request once, and where they are now.
+/// Legacy top-level fields of a create request, and their names in `HostConfig`.
 const LEGACY_FIELDS: [(&str, &str); 6] = [
     ("Memory", "Memory"),
     ("MemorySwap", "MemorySwap"),
@@ -12,7 +12,7 @@ const LEGACY_FIELDS: [(&str, &str); 6] = [
     ("VolumeDriver", "VolumeDriver"),
 ];
 
-/// Brings what stands at the top level into the host's part, unless that says something itself.
+/// Copies legacy top-level fields into `HostConfig`, unless they are already set there.
 pub(super) fn migrate_legacy_fields(mut request: Value) -> Value {
     let Value::Object(top) = &mut request else {
         return request;
@@ -38,12 +38,12 @@ pub(super) fn migrate_legacy_fields(mut request: Value) -> Value {
     request
 }
 
-/// The members of a document that say something.
+/// Keeps only the non-empty fields of a JSON object.
 pub(super) fn non_empty_fields(document: Map<String, Value>) -> Map<String, Value> {
     document.into_iter().filter(|(_, value)| is_set(value)).collect()
 }
 
-/// Null, zero and everything empty mean that nothing is said.
+/// Null, false, zero and empty values count as unset.
 fn is_set(value: &Value) -> bool {
     match value {
         Value::Null | Value::Bool(false) => false,

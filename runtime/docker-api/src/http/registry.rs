@@ -1,4 +1,4 @@
-//! Images from registries and to them, and logins there.
+//! Registry routes: pull, push and login.
 
 use std::sync::Arc;
 
@@ -14,10 +14,10 @@ use super::params::Params;
 use super::progress::{EVENT_QUEUE_CAPACITY, short_digest, status, stream_progress};
 use super::{Api, ApiResult, body, json as document};
 
-/// Who asks a registry, as clients send it.
+/// Header with the client's registry credentials.
 pub(crate) const REGISTRY_AUTH_HEADER: &str = "x-registry-auth";
 
-/// Those of a request, if it has some.
+/// Parses a request's registry credentials, if any.
 pub(super) fn credentials(headers: &HeaderMap) -> Option<Credentials> {
     Credentials::from_header(headers.get(REGISTRY_AUTH_HEADER)?.to_str().ok()?)
 }
@@ -30,7 +30,7 @@ pub(super) async fn pull(api: &Arc<Api>, params: &Params, headers: &HeaderMap) -
             tag if tag.starts_with("sha256:") => format!("{name}@{tag}"),
             tag => reference(name, tag).unwrap_or_default(),
         },
-        // Who names no tag means all of them.
+        // Without a tag, pull all tags.
         all_tags: tag.is_empty() && !last.contains([':', '@']),
         platform: params.text("platform").to_owned(),
         credentials: credentials(headers),
@@ -45,7 +45,7 @@ pub(super) async fn pull(api: &Arc<Api>, params: &Params, headers: &HeaderMap) -
     .await
 }
 
-/// A line about a layer.
+/// A progress message for one layer.
 fn layer_message(digest: &str, text: &str, progress: ProgressDetail) -> ProgressMessage {
     ProgressMessage {
         id: Some(short_digest(digest)),
@@ -91,7 +91,7 @@ pub(super) async fn push(api: &Arc<Api>, name: &str, params: &Params, request: R
     let credentials = if request.headers().contains_key(REGISTRY_AUTH_HEADER) {
         credentials(request.headers())
     } else {
-        // There old clients have them.
+        // Old clients send credentials in the body.
         Credentials::from_json(&body::bytes(request).await?)
     };
     let request = PushRequest {

@@ -1,4 +1,4 @@
-//! resize: the size of a container's terminal.
+//! Resizes a container's TTY.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ pub(crate) async fn resize(api: &Arc<Api>, id: &str, params: &Params) -> ApiResu
     Ok(empty(StatusCode::OK))
 }
 
-/// Lines and columns.
+/// Parses the terminal size as (rows, columns).
 pub(super) fn size(params: &Params) -> Result<(u16, u16), Failure> {
     let number = |name| {
         let text = params.text(name);

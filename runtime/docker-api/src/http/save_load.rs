@@ -1,4 +1,4 @@
-//! Images as archives: save and load.
+//! `docker save` and `docker load`.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use super::transfer::{self, Hangup};
 use super::{Api, ApiResult};
 use crate::error::Failure;
 
-/// What is told of an archive that comes in.
+/// Progress of an image load.
 enum LoadEvent {
     Layer { diff_id: String, size: u64 },
     Loaded(Box<LoadedImage>),
@@ -29,7 +29,7 @@ pub(super) async fn save(api: &Arc<Api>, names: Vec<String>, hangup: Hangup) -> 
         });
     }
     let permit = api.transfers.acquire().await?;
-    // Once the answer has begun no failure can be told.
+    // Prepare first: errors cannot be reported once the response has started.
     let saving = api.engine.images().prepare_save(names).await?;
     let with = (permit, api.transfers.stall_policy());
     Ok(archive_response(with, hangup, move |writer| {
@@ -38,7 +38,8 @@ pub(super) async fn save(api: &Arc<Api>, names: Vec<String>, hangup: Hangup) -> 
 }
 
 pub(super) async fn load(api: &Arc<Api>, params: &Params, request: Request<Body>) -> ApiResult {
-    // Clients that do not ask for news leave after the head of the answer: the image has to be there by then.
+    // Default to quiet: clients that do not request progress disconnect after the response headers, so the
+    // image must be loaded by then.
     let is_quiet = params.get("quiet").is_none() || params.flag("quiet");
     let archive = transfer::archive_upload(api, request).await?;
     let (sender, events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
@@ -48,7 +49,7 @@ pub(super) async fn load(api: &Arc<Api>, params: &Params, request: Request<Body>
         let on_layer = move |diff_id: &str, size: u64| {
             if !is_quiet {
                 let diff_id = diff_id.to_owned();
-                // The archive goes on without a client that is slow to hear.
+                // Drop progress events rather than block the load on a slow client.
                 drop(layers.try_send(LoadEvent::Layer { diff_id, size }));
             }
         };
@@ -62,7 +63,7 @@ pub(super) async fn load(api: &Arc<Api>, params: &Params, request: Request<Body>
     stream_progress(work, events, progress_messages).await
 }
 
-/// Clients find the names and ids in just these words.
+/// Renders a load event in Docker's exact wording, from which clients parse image names and IDs.
 fn progress_messages(event: LoadEvent) -> Vec<ProgressMessage> {
     let stream = |text: String| ProgressMessage {
         stream: Some(text),

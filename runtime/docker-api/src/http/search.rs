@@ -1,4 +1,4 @@
-//! Repositories that a registry finds.
+//! `docker search`: searches a registry for repositories.
 
 use std::sync::Arc;
 
@@ -12,10 +12,10 @@ use crate::filters::{FilterError, Filters};
 
 const FILTERS: [&str; 3] = ["is-automated", "is-official", "stars"];
 
-/// Found unless a client wants another number.
+/// Default number of search results.
 const DEFAULT_LIMIT: u8 = 25;
 
-/// Registries give no more at once.
+/// Maximum number of results that registries return at once.
 const MAX_LIMIT: u8 = 100;
 
 pub(super) async fn search(api: &Arc<Api>, params: &Params, headers: &HeaderMap) -> ApiResult {
@@ -31,7 +31,7 @@ pub(super) async fn search(api: &Arc<Api>, params: &Params, headers: &HeaderMap)
     }
     let wants = |key: &str, is: bool| filters.any(key, |value| (value == "true" || value == "1") == is);
     let mut found = Vec::new();
-    // Nothing is automated any more, whatever registries say.
+    // `is_automated` is deprecated and always false, whatever the registry returns.
     if wants("is-automated", false) {
         let images = api.engine.images();
         found = images.search(term, limit, credentials(headers)).await?;
@@ -43,7 +43,7 @@ pub(super) async fn search(api: &Arc<Api>, params: &Params, headers: &HeaderMap)
     json(StatusCode::OK, &found)
 }
 
-/// The highest number that is asked for.
+/// The minimum star count: the highest `stars` filter value.
 fn stars(filters: &Filters) -> Result<i64, FilterError> {
     let values = filters.values("stars").into_iter().flatten();
     let mut numbers = values.map(|text| text.parse::<i64>().map_err(|_| FilterError::Stars(text.clone())));

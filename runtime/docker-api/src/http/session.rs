@@ -1,4 +1,4 @@
-//! One attached client: all that its process says, however slow the client is, and what it types.
+//! An attach session: delivers all process output to the client, however slow, and forwards the client's input.
 
 use std::future::pending;
 use std::io;
@@ -20,24 +20,24 @@ use super::Api;
 use super::client_socket::ClientSocket;
 use super::logs::channel_body;
 
-/// How long the news of an end may take when all output was read; then the client gets an error, for the exit code that it would
-/// ask for is not known.
+/// How long to wait for the exit to be recorded after the output ends. On timeout the client gets an error,
+/// since the exit code is unknown.
 const EXIT_RECORD_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A client that holds its process up for so long is named in the log.
+/// A client that blocks its process for this long is logged.
 const SLOW_CLIENT_LOG_THRESHOLD: Duration = Duration::from_secs(60);
 
-/// What is moved of the input at a time.
+/// Buffer size for copying input.
 const COPY_SIZE: usize = 32 * 1024;
 
-/// Resolves when the end of a process is on record.
+/// Resolves when the process's exit has been recorded.
 pub(super) type ExitFuture = Shared<BoxFuture<'static, ()>>;
 
-/// Whether the streams can be told apart.
+/// Whether stdout and stderr are multiplexed in frames.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Framing {
     Framed,
-    /// As it comes: a terminal has one stream only.
+    /// Unframed bytes: a TTY has only one stream.
     Plain,
 }
 
@@ -48,39 +48,39 @@ pub(super) struct Session {
     pub(super) input: Option<Input>,
 }
 
-/// What the client gets.
+/// The output side of an attach session.
 #[derive(Debug)]
 pub(super) struct Output {
-    /// What comes first.
+    /// Output sent before the live stream, such as past logs.
     pub(super) replay: Option<mpsc::Receiver<io::Result<Bytes>>>,
     pub(super) live: Option<AttachedOutput>,
-    /// The client is let go only then: it asks for the exit code next.
+    /// The stream closes only after the exit is recorded, because the client requests the exit code next.
     pub(super) ended: Option<ExitFuture>,
     framing: Framing,
-    /// Read, and not whole yet.
+    /// Output that does not form a complete frame yet.
     buffer: BytesMut,
-    /// The engine stops.
+    /// Set when the engine shuts down.
     stop: watch::Receiver<bool>,
-    /// Whose it is, for the log.
+    /// Container ID, for logging.
     container: String,
-    /// The log knows that the process waits for this client.
+    /// This client has already been logged as slow.
     logged_slow_client: bool,
 }
 
-/// What the client types.
+/// The input side of an attach session.
 #[derive(Debug)]
 pub(super) struct Input {
     pub(super) process: OwnedWriteHalf,
-    /// It is not thrown away.
+    /// Forward input to the process instead of discarding it.
     pub(super) forwards_stdin: bool,
-    /// The client's end of input is the process's.
+    /// EOF from the client closes the process's stdin.
     pub(super) closes_stdin: bool,
-    /// A terminal is left with these.
+    /// Key sequence that detaches from a TTY.
     pub(super) detach: Option<DetachKeys>,
 }
 
 impl Session {
-    /// Both directions until the output ends. The client's end of input ends only the input.
+    /// Copies in both directions until the output ends. EOF from the client ends only the input.
     pub(super) async fn run<C>(mut self, connection: C, socket: &ClientSocket) -> io::Result<()>
     where
         C: AsyncRead + AsyncWrite + Send + Unpin + 'static,
@@ -104,7 +104,7 @@ impl Session {
             () = grow_on_shutdown => Ok(()),
         };
         if let (Err(_), Some(input)) = (&copied, &mut input) {
-            // The client is gone, and what it has typed is still on its way. The process speaks to nobody meanwhile.
+            // The client is gone: finish delivering its buffered input, and discard output in the meantime.
             tokio::select! {
                 _ = input => {}
                 () = async { while let Ok(Some(_)) = self.output.next().await {} } => {}
@@ -117,7 +117,7 @@ impl Session {
         client_writer.shutdown().await
     }
 
-    /// Output only, for clients that asked for no upgrade. When some of it is missing the answer breaks off.
+    /// Streams output as a response body, for clients without an upgrade. The response is aborted if output is lost.
     pub(super) fn into_body(mut self, permit: OwnedSemaphorePermit) -> Body {
         let (sender, chunks) = mpsc::channel(1);
         tokio::spawn(async move {
@@ -139,7 +139,7 @@ impl Session {
 }
 
 impl Output {
-    /// Nothing yet.
+    /// Creates an output with no sources attached.
     pub(super) fn new(api: &Api, container: &str, framing: Framing) -> Self {
         Self::with_stop_signal(api.stop.subscribe(), container, framing)
     }
@@ -157,19 +157,18 @@ impl Output {
         }
     }
 
-    /// Says something in the place of the process.
+    /// Queues `text` as if the process had written it to stdout.
     pub(super) fn inject_stdout(&mut self, text: &str) {
         let (sender, receiver) = mpsc::channel(1);
-        // There is room for one.
+        // Cannot fail: the channel has capacity for one message.
         let _ = sender.try_send(Ok(encode_text(self.framing, Stream::Stdout, text)));
         self.replay = Some(receiver);
     }
 
-    /// The next piece; none when the process has ended and has nothing more to say. Nothing is lost when this is dropped before it
-    /// is done.
+    /// Returns the next chunk, or `None` once the process has exited and its output is drained. Cancel-safe.
     ///
     /// # Errors
-    /// When there is more that cannot be had.
+    /// Fails if the remaining output cannot be read.
     async fn next(&mut self) -> io::Result<Option<Bytes>> {
         if let Some(replay) = &mut self.replay {
             if let Some(batch) = replay.recv().await {
@@ -178,7 +177,7 @@ impl Output {
             self.replay = None;
         }
         while let Some(live) = &mut self.live {
-            // Whole frames, so that an error may follow at any time.
+            // Emit only complete frames, so that an error frame can follow at any time.
             let whole = match self.framing {
                 Framing::Framed => whole_frames(&self.buffer),
                 Framing::Plain => self.buffer.len(),
@@ -189,7 +188,7 @@ impl Output {
             let read = tokio::select! {
                 biased;
                 () = shutdown_before_exit(&mut self.stop, self.ended.as_ref()) => {
-                    return Err(io::Error::other("the engine stops, and the process goes on without this client"));
+                    return Err(io::Error::other("the engine is shutting down; the process keeps running without this client"));
                 }
                 read = live.read(&mut self.buffer) => read?,
             };
@@ -198,18 +197,19 @@ impl Output {
             }
         }
         if !self.buffer.is_empty() {
-            return Err(io::Error::other("the output broke off"));
+            return Err(io::Error::other("the output was truncated"));
         }
         let Some(ended) = self.ended.clone() else {
             return Ok(None);
         };
         let ended = timeout(EXIT_RECORD_TIMEOUT, ended).await;
-        ended
-            .map_err(|_| io::Error::other("the output broke off, or the end of the process is not known"))?;
+        ended.map_err(|_| {
+            io::Error::other("the output was truncated, or the process's exit status is unknown")
+        })?;
         Ok(None)
     }
 
-    /// Writes all of it, and behind it why there is not more, if something is missing.
+    /// Writes all output to the client, followed by an error message if it is incomplete.
     async fn copy<W: AsyncWrite + Unpin>(&mut self, client: &mut W) -> io::Result<()> {
         loop {
             let (chunk, is_last) = match self.next().await {
@@ -228,7 +228,7 @@ impl Output {
         }
     }
 
-    /// Waits for the client, for as long as it is there. Its process waits with it, as at a pipe.
+    /// Waits without a timeout for the client to accept data. The process blocks meanwhile, as on a full pipe.
     async fn deliver<T>(&mut self, delivery: impl Future<Output = T>) -> T {
         let Some(live) = &mut self.live else {
             return delivery.await;
@@ -252,7 +252,7 @@ impl Output {
     }
 }
 
-/// Returns when the engine stops and the process does not.
+/// Resolves when the engine shuts down while the process is still running.
 async fn shutdown_before_exit(stop: &mut watch::Receiver<bool>, ended: Option<&ExitFuture>) {
     let stops = stop.wait_for(|stop| *stop).await.is_ok();
     let is_over = ended.is_some_and(|ended| ended.clone().now_or_never().is_some());
@@ -261,8 +261,7 @@ async fn shutdown_before_exit(stop: &mut watch::Receiver<bool>, ended: Option<&E
     }
 }
 
-/// What tells a client that something is missing: a message of the daemon, which clients take for an error. On a terminal there is
-/// only one stream.
+/// Encodes an error on the system stream, which clients report as a daemon error. On a TTY it is plain text.
 fn encode_error(framing: Framing, error: &io::Error) -> Bytes {
     let text = match framing {
         Framing::Framed => error.to_string(),
@@ -283,8 +282,8 @@ fn encode_text(framing: Framing, stream: Stream, text: &str) -> Bytes {
 }
 
 impl Input {
-    /// Copies until the client's input ends or the keys are typed that leave. The way to the process is given back: dropping it would
-    /// end the process's input.
+    /// Copies input until EOF or the detach keys. Returns the write half, because dropping it would close the
+    /// process's stdin.
     async fn copy<R: AsyncRead + Unpin>(
         mut self,
         mut client: R,
@@ -292,7 +291,7 @@ impl Input {
     ) -> OwnedWriteHalf {
         match self.copy_all(&mut client).await {
             Ok(InputEnd::Detached) => {
-                // Without anybody who hears it the output has ended, too.
+                // If the receiver is gone, the output has already ended.
                 let _ = detach_tx.send(());
             }
             Ok(InputEnd::Eof) | Err(_) if self.forwards_stdin && self.closes_stdin => {
@@ -345,7 +344,7 @@ mod tests {
 
     use super::*;
 
-    /// A process as its keeper has it, and the client's view of it.
+    /// A fake process: the keeper's end of the attach socket, and the session's end.
     struct Process {
         keeper: UnixStream,
         ended: oneshot::Sender<()>,
@@ -382,7 +381,7 @@ mod tests {
         frame
     }
 
-    /// What a client sees of it.
+    /// Collects the bytes that a client would receive.
     async fn collect_output(mut output: Output) -> Vec<u8> {
         let mut client = Vec::new();
         output.copy(&mut client).await.unwrap();
@@ -397,7 +396,7 @@ mod tests {
         assert_eq!(running.output.next().await.unwrap().unwrap(), payload);
         running.keeper.write_all(&payload[..9]).await.unwrap();
         running.stop.send_replace(true);
-        let message = "the engine stops, and the process goes on without this client";
+        let message = "the engine is shutting down; the process keeps running without this client";
         assert_eq!(
             collect_output(running.output).await,
             frame(Stream::System, message)
@@ -422,7 +421,7 @@ mod tests {
             .unwrap();
         drop(process.keeper);
         process.ended.send(()).unwrap();
-        let wanted = [payload, frame(Stream::System, "the output broke off")].concat();
+        let wanted = [payload, frame(Stream::System, "the output was truncated")].concat();
         assert_eq!(collect_output(process.output).await, wanted);
     }
 
@@ -446,7 +445,7 @@ mod tests {
         let mut received = Vec::new();
         let mut chunk = BytesMut::with_capacity(1000);
         while process.keeper.read_buf(&mut chunk).await.unwrap() > 0 {
-            // Nobody takes what it answers.
+            // No client reads this output.
             let reply = frame(Stream::Stdout, "heard");
             process.keeper.write_all(&reply).await.unwrap();
             received.extend_from_slice(&chunk.split());

@@ -1,4 +1,4 @@
-//! stats: what a container uses, once or once a second.
+//! `docker stats`: a container's resource usage, once or every second.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,16 +16,16 @@ use super::{Api, ApiResult};
 use crate::documents::stats as documents;
 use crate::error::Failure;
 
-/// Between two looks; Docker's.
+/// Sampling interval, the same as Docker's.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Documents waiting for a slow reader; then the next look waits too.
+/// Samples buffered for a slow client before sampling pauses.
 const SAMPLE_QUEUE_CAPACITY: usize = 2;
 
 pub(crate) async fn stats(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult {
     let found = api.engine.containers().find(id).await?;
     let id = found.container.id.clone();
-    // Without the parameter it is a stream.
+    // `stream` defaults to true.
     let stream = params.get("stream").is_none() || params.flag("stream");
     if !stream {
         let mut before = None;
@@ -44,7 +44,7 @@ pub(crate) async fn stats(api: &Arc<Api>, id: &str, params: &Params) -> ApiResul
         loop {
             let sampled = sample_stats(&api, &id, &mut before).await;
             let Ok(document) = sampled.and_then(|document| line(&document)) else {
-                // Removed, or the engine ends: so does the stream.
+                // End the stream: the container was removed or the engine is shutting down.
                 return;
             };
             if sender
@@ -63,7 +63,7 @@ pub(crate) async fn stats(api: &Arc<Api>, id: &str, params: &Params) -> ApiResul
     Ok(json(channel_body(receiver)))
 }
 
-/// One document; the sample behind it is the one before the next.
+/// Takes a sample, builds the stats response, and stores the sample in `before` for the next call.
 async fn sample_stats(
     api: &Arc<Api>,
     id: &str,

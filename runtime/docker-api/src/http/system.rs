@@ -1,4 +1,4 @@
-//! _ping, version, info.
+//! System routes: `/_ping`, `/version` and `/info`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -125,7 +125,7 @@ pub(crate) async fn info(api: &Arc<Api>) -> ApiResult {
                 .as_ref()
                 .and_then(|hosts| hosts.host_id())
                 .unwrap_or_default(),
-            // docker-compose 1 warns where a node is active: services would need a stack.
+            // Always `inactive`: docker-compose v1 warns on an active Swarm node and suggests `docker stack`.
             local_node_state: "inactive".to_owned(),
             control_available: api.hosts.as_ref().is_some_and(|hosts| hosts.host_id().is_some()),
         },
@@ -136,7 +136,7 @@ pub(crate) async fn info(api: &Arc<Api>) -> ApiResult {
     json(StatusCode::OK, &document)
 }
 
-/// What keeps containers in their place.
+/// The active security features, for `docker info`.
 fn security_options(facts: &HostFeatures) -> Vec<String> {
     let modules = [
         (facts.apparmor.is_some(), "name=apparmor"),
@@ -148,7 +148,7 @@ fn security_options(facts: &HostFeatures) -> Vec<String> {
     active.map(|(_, name)| name.to_owned()).collect()
 }
 
-/// The abilities whose absence makes the CLI warn. The engine does not start on a host without them.
+/// Feature flags whose absence makes the Docker CLI warn. All are true, because the engine does not start without them.
 fn required_features() -> SystemInfo {
     SystemInfo {
         memory_limit: true,
@@ -166,7 +166,7 @@ fn required_features() -> SystemInfo {
     }
 }
 
-/// What `docker info` says of this host, under the names by which classic Swarm's constraints ask for it.
+/// Host attributes from `docker info`, under the names that classic Swarm constraints use.
 pub async fn host_facts() -> BTreeMap<String, String> {
     let facts = [
         ("architecture", architecture().to_owned()),
@@ -182,7 +182,7 @@ fn kernel() -> String {
     rustix::system::uname().release().to_string_lossy().into_owned()
 }
 
-/// The name of the distribution, as its own file has it.
+/// The distribution's `PRETTY_NAME` from `/etc/os-release`.
 async fn operating_system() -> String {
     let text = tokio::fs::read_to_string("/etc/os-release")
         .await
@@ -191,7 +191,7 @@ async fn operating_system() -> String {
     name.map_or_else(|| "Linux".to_owned(), |name| name.trim_matches('"').to_owned())
 }
 
-/// The processor in the words of image configurations.
+/// The host's CPU architecture, under its OCI name.
 pub(crate) fn architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",

@@ -1,4 +1,4 @@
-//! top: the processes of a container.
+//! `docker top`: lists a container's processes.
 
 use std::sync::Arc;
 

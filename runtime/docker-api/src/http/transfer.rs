@@ -1,4 +1,4 @@
-//! Archives on their way in and out, between clients and threads that may block.
+//! Bridges archive uploads and downloads between async connections and blocking threads.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -14,17 +14,17 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, mpsc};
 use super::{Api, body};
 use crate::error::Failure;
 
-/// Archives at once; further ones wait for a place. An eighth of the threads that there are for what may block.
+/// Maximum concurrent archive transfers; further ones wait. One eighth of the blocking thread pool.
 pub(super) const MAX_TRANSFERS: usize = 64;
 
-/// An archive that comes in, with its place: both are there until whoever reads it is done.
+/// An uploaded archive that holds its transfer permit until the reader is dropped.
 #[derive(Debug)]
 pub(super) struct ArchiveUpload {
     archive: ChunkReader,
     _permit: OwnedSemaphorePermit,
 }
 
-/// The body of a request as such an archive.
+/// Acquires a transfer permit and wraps the request body as a blocking reader.
 pub(super) async fn archive_upload(api: &Api, request: Request<Body>) -> Result<ArchiveUpload, Failure> {
     let permit = api.transfers.acquire().await?;
     Ok(ArchiveUpload {
@@ -39,7 +39,7 @@ impl Read for ArchiveUpload {
     }
 }
 
-/// Ends the connection that a request came by, from anywhere.
+/// A handle with which any task can close a request's connection.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Hangup(Arc<Notify>);
 
@@ -48,13 +48,13 @@ impl Hangup {
         self.0.notify_one();
     }
 
-    /// Waits for somebody who wants its end.
+    /// Waits until a hangup is requested.
     pub(crate) async fn requested(&self) {
         self.0.notified().await;
     }
 }
 
-/// Writes into a channel from a thread that may block, and waits for whoever takes something out of it.
+/// A `Write` adapter for blocking threads that sends chunks into a channel, blocking while it is full.
 #[derive(Debug)]
 pub(super) struct ChunkWriter {
     sender: mpsc::Sender<io::Result<Bytes>>,
@@ -63,7 +63,7 @@ pub(super) struct ChunkWriter {
 }
 
 impl ChunkWriter {
-    /// To be made in the runtime whose clock counts.
+    /// Must be called within the Tokio runtime, whose timer it uses.
     pub(super) fn new(sender: mpsc::Sender<io::Result<Bytes>>, idle_timeout: StallPolicy) -> Self {
         Self {
             sender,

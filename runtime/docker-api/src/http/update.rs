@@ -1,4 +1,4 @@
-//! update: other limits and another restart policy.
+//! `docker update`: changes resource limits and the restart policy.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The connection of a request as a stream, wherever it ends: in this process or in another.
+//! Upgraded HTTP connections, whether the socket is in this process or in the front process.
 
 use std::fmt::Debug;
 use std::io;
@@ -13,15 +13,15 @@ use tokio::sync::oneshot;
 
 use super::client_socket::ClientSocket;
 
-/// Both directions of a connection.
+/// A bidirectional byte stream.
 pub(crate) trait Duplex: AsyncRead + AsyncWrite + Debug + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Debug + Send + Unpin> Duplex for T {}
 
-/// A stream that will be there.
+/// Receives the stream once the connection is upgraded.
 type PendingStream = oneshot::Receiver<Box<dyn Duplex>>;
 
-/// The stream that a request of another process becomes when its answer says so; taken once.
+/// The upgraded stream of a request forwarded by the front process. Can be taken only once.
 #[derive(Debug, Clone)]
 pub(crate) struct UpgradedStream(Arc<Mutex<Option<PendingStream>>>);
 
@@ -35,7 +35,7 @@ impl UpgradedStream {
     }
 }
 
-/// A connection that will be a stream once the answer has said so.
+/// A pending HTTP upgrade, which completes once the response has been sent.
 #[derive(Debug)]
 pub(super) struct Upgrade {
     pending: Pending,
@@ -44,14 +44,14 @@ pub(super) struct Upgrade {
 
 #[derive(Debug)]
 enum Pending {
-    /// Of this process.
+    /// The connection is served by this process.
     Local(OnUpgrade),
-    /// Of another.
+    /// The connection is served by the front process.
     Forwarded(PendingStream),
 }
 
 impl Upgrade {
-    /// That of a request. Without one, waiting for it fails.
+    /// Takes the pending upgrade of a request. If it has none, `connection` fails.
     pub(super) fn from_request(request: &mut Request<Body>) -> Self {
         let upgraded = request
             .extensions()
@@ -64,15 +64,15 @@ impl Upgrade {
         }
     }
 
-    /// Its room for what the client has not read.
+    /// The socket's send buffer.
     pub(super) fn send_buffer(&self) -> ClientSocket {
         self.send_buffer.clone()
     }
 
-    /// Waits for the stream.
+    /// Waits for the upgrade to complete.
     ///
     /// # Errors
-    /// When the client leaves before.
+    /// If the client disconnects first.
     pub(super) async fn connection(self) -> io::Result<Box<dyn Duplex>> {
         Ok(match self.pending {
             Pending::Local(upgrade) => Box::new(TokioIo::new(upgrade.await.map_err(io::Error::other)?)),

@@ -15,7 +15,7 @@ use crate::filters::Filters;
 const LIST_FILTERS: [&str; 4] = ["dangling", "driver", "label", "name"];
 const PRUNE_FILTERS: [&str; 3] = ["all", "label", "label!"];
 
-/// From this version of the API on, a prune takes only volumes that nobody has named.
+/// From this minor API version on, prune removes only anonymous volumes by default.
 const ANONYMOUS_PRUNE_SINCE_MINOR: u32 = 42;
 
 const DRIVER: &str = "local";
@@ -60,7 +60,8 @@ pub(crate) async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {
     json(StatusCode::OK, &list)
 }
 
-/// With `berth-cluster` the response says whether the volume is empty: the cluster prefers the twin that has data.
+/// With `berth-cluster` the response says whether the volume is empty: among volumes of the same name, the
+/// cluster prefers the one with data.
 pub(crate) async fn inspect(api: &Arc<Api>, name: &str, params: &Params) -> ApiResult {
     let volume = api.engine.volumes().find(name)?;
     let document = volume_resource(api, &volume);

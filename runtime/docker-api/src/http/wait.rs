@@ -1,4 +1,4 @@
-//! wait: the head of the answer at once, the body when the container has ended.
+//! The `wait` endpoint: sends the headers immediately and the body when the container exits.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ pub(crate) async fn wait(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult
         "removed" => Condition::Removed,
         _ => Condition::NotRunning,
     };
-    // Begun before the head is sent: a start that follows it must not get ahead of the waiting.
+    // Register the waiter before sending the headers, so that the client's following `start` cannot race with it.
     let waiting = api.engine.containers().wait(id, condition).await?;
     let body = stream::once(async move {
         let result = match waiting.finished().await {

@@ -1,4 +1,4 @@
-//! `attach/ws`: the streams of a container for programs in a browser.
+//! `attach/ws`: container stdio over WebSocket, for browsers.
 
 use std::io;
 use std::pin::pin;
@@ -21,13 +21,14 @@ use super::upgrade::{Duplex, Upgrade};
 use super::{Api, ApiResult};
 use crate::error::Failure;
 
-/// What is moved at a time.
+/// Size of the copy buffer.
 const CHUNK_BYTES: usize = 32 * 1024;
 
-/// The only version that browsers speak.
+/// The only WebSocket version that browsers use.
 const VERSION: &str = "13";
 
-/// Whether a request is no page's of another host. Browsers show the certificate of their user whoever makes them ask.
+/// Whether `Origin` is absent or matches `Host`. Browsers send the user's client certificate on cross-origin
+/// requests too.
 pub(crate) fn is_same_origin(headers: &HeaderMap) -> bool {
     let text = |name| headers.get(name).map(HeaderValue::as_bytes);
     text(header::ORIGIN).is_none_or(|origin| {
@@ -37,7 +38,7 @@ pub(crate) fn is_same_origin(headers: &HeaderMap) -> bool {
     })
 }
 
-/// The key of a request for a web socket. A page of somebody else's gets none.
+/// The request's `Sec-WebSocket-Key`; `None` for a cross-origin request or an unsupported version.
 pub(crate) fn key(headers: &HeaderMap) -> Option<&HeaderValue> {
     let version = headers.get(header::SEC_WEBSOCKET_VERSION);
     let supported = version.is_some_and(|version| version == VERSION);
@@ -46,7 +47,7 @@ pub(crate) fn key(headers: &HeaderMap) -> Option<&HeaderValue> {
         .filter(|_| supported && is_same_origin(headers))
 }
 
-/// The same request, where its other headers are not handed on.
+/// Sets the WebSocket handshake headers on a request that is forwarded without its original headers.
 pub(crate) fn set_handshake_headers(headers: &mut HeaderMap, key: HeaderValue) {
     headers.insert(header::SEC_WEBSOCKET_VERSION, HeaderValue::from_static(VERSION));
     headers.insert(header::SEC_WEBSOCKET_KEY, key);
@@ -76,7 +77,7 @@ pub(crate) async fn attach(
                     pin!(relay(connection, relay_end)),
                 );
                 tokio::select! {
-                    // What it has written last is still on its way.
+                    // Flush the session's remaining output.
                     _ = &mut run => drop(relay.await),
                     _ = &mut relay => {}
                 }
@@ -93,7 +94,7 @@ pub(crate) async fn attach(
     Ok(response)
 }
 
-/// Messages on one side, bytes on the other, until either ends.
+/// Relays between WebSocket messages and a byte stream until either side closes.
 async fn relay(connection: Box<dyn Duplex>, bytes: DuplexStream) -> io::Result<()> {
     let socket = WebSocketStream::from_raw_socket(connection, Role::Server, None).await;
     let (mut sink, mut messages) = socket.split();
@@ -107,7 +108,7 @@ async fn relay(connection: Box<dyn Duplex>, bytes: DuplexStream) -> io::Result<(
                 Message::Ping(_) | Message::Pong(_) | Message::Frame(_) => Ok(()),
             };
             if inbound.is_err() {
-                // The process has ended, and its last words are still on their way.
+                // The process has exited; keep running until its remaining output is sent.
                 std::future::pending::<()>().await;
             }
         }

@@ -1,4 +1,4 @@
-//! Whether a client is still there. One that has closed its sending half only may wait for its answer.
+//! Detects client disconnects. A half-close does not count: the client may still be waiting for its response.
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
@@ -9,11 +9,11 @@ use tokio::sync::watch;
 
 use crate::http::ClientSocket;
 
-/// How often is looked whether a client is still there. A silent stream keeps its place as long at most.
+/// How often to check for a disconnect. An idle stream holds its permit at most this long after the client is gone.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The end of a connection, as the kernel sees it. A TCP client that closes looks like one that has sent everything, until
-/// it answers a keep-alive probe with a reset.
+/// Polls a socket for hangup. Over TCP a full close looks like a half-close until the client answers a
+/// keepalive probe with a reset.
 #[derive(Debug)]
 pub(super) struct DisconnectWatch {
     stream: Option<Arc<OwnedFd>>,
@@ -21,39 +21,40 @@ pub(super) struct DisconnectWatch {
 }
 
 impl DisconnectWatch {
-    /// Looks at a connection that somebody else reads and writes.
+    /// Watches a connection through a duplicate of its file descriptor.
     pub(super) fn new(stream: &impl AsFd) -> Self {
         let copy = stream.as_fd().try_clone_to_owned();
         Self {
-            // Without a descriptor to spare the client is noticed when something is sent to it.
+            // If `dup` fails, the disconnect is only noticed at the next write.
             stream: copy
-                .inspect_err(|error| tracing::debug!(%error, "a client is not watched"))
+                .inspect_err(|error| tracing::debug!(%error, "cannot watch for client disconnect"))
                 .ok()
                 .map(Arc::new),
             poll_interval: POLL_INTERVAL,
         }
     }
 
-    /// The room of the same connection.
+    /// The socket's send buffer.
     pub(super) fn send_buffer(&self) -> ClientSocket {
         self.stream.clone().map(ClientSocket::new).unwrap_or_default()
     }
 
-    /// Returns when the client is gone and no handler is at work: what was begun is ended, and only its answer is dropped.
+    /// Returns once the client has disconnected and no handler is running, so a started request completes and
+    /// only its response is dropped.
     pub(super) async fn disconnected_and_idle(&self, mut busy: watch::Receiver<bool>) {
-        // Most connections have ended by the first look.
+        // Sleep first: most connections close before the first poll.
         loop {
             tokio::time::sleep(self.poll_interval).await;
             if self.is_disconnected() {
                 break;
             }
         }
-        // Without a sender the connection itself has ended.
+        // A dropped sender means that the connection is already closed.
         let _ = busy.wait_for(|busy| !busy).await;
     }
 
     fn is_disconnected(&self) -> bool {
-        // Nothing is asked for: what is told all the same is a connection that is closed on both sides, or reset.
+        // With no events requested, `poll` reports only a full close (`POLLHUP`) or a reset (`POLLERR`).
         self.stream.as_ref().is_some_and(|stream| {
             let mut poll_fds = [PollFd::new(stream, PollFlags::empty())];
             let polled = poll(&mut poll_fds, Some(&Timespec::default()));
@@ -70,7 +71,7 @@ mod tests {
 
     use super::*;
 
-    /// Long enough for whatever would wrongly happen.
+    /// How long to wait when asserting that nothing happens.
     const SHORT_WAIT: Duration = Duration::from_millis(50);
 
     fn fast_watch(server: &UnixStream) -> DisconnectWatch {

@@ -1,4 +1,4 @@
-//! The file of the API's socket: where clients look for it as long as somebody serves it, also after somebody has deleted it.
+//! The API's socket file, recreated if it is deleted while the daemon runs.
 
 use std::fs;
 use std::io;
@@ -13,20 +13,20 @@ use tokio::sync::{mpsc, watch};
 use super::try_bind;
 use crate::error::DaemonError;
 
-/// How often it is looked at whether the file is there.
+/// How often to check that the socket file exists.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The file of a socket that is served.
+/// The file of a listening unix socket.
 #[derive(Debug)]
 pub(crate) struct SocketFile {
     path: PathBuf,
     group: Option<String>,
-    /// Device and number, which tell it from a file of somebody else's in its place.
+    /// Device and inode number, to detect that another file has replaced ours.
     file_id: Option<(u64, u64)>,
 }
 
 impl SocketFile {
-    /// The one that was just made there.
+    /// Tracks the socket just bound at `path`.
     pub(crate) fn new(path: PathBuf, group: Option<String>) -> Self {
         let mut file = Self {
             path,
@@ -41,18 +41,18 @@ impl SocketFile {
         fs::symlink_metadata(&self.path).map(|metadata| (metadata.dev(), metadata.ino()))
     }
 
-    /// Removes it. One that another daemon has made there meanwhile stays.
+    /// Removes the socket file, unless another daemon has replaced it.
     pub(crate) fn remove(&self) {
         if self.current_file_id().ok() == self.file_id {
             drop(fs::remove_file(&self.path));
         }
     }
 
-    /// Another listener, if the file was deleted.
+    /// Binds a new listener if the socket file was deleted.
     fn rebind_if_deleted(&mut self) -> Result<Option<UnixListener>, DaemonError> {
         match self.current_file_id() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            // Whatever stands there now is somebody else's.
+            // Never replace an existing file: it may belong to another process.
             Ok(_) | Err(_) => return Ok(None),
         }
         let listener = try_bind(&self.path, self.group.as_deref())?;
@@ -60,7 +60,7 @@ impl SocketFile {
         Ok(Some(listener))
     }
 
-    /// Looks after the file until told to stop. Whoever serves the socket gets the new listeners.
+    /// Monitors the socket file until stopped, sending each new listener to the server.
     pub(crate) async fn monitor(
         mut self,
         listeners: mpsc::Sender<UnixListener>,
@@ -75,13 +75,13 @@ impl SocketFile {
             match self.rebind_if_deleted() {
                 Ok(None) => logged = false,
                 Ok(Some(listener)) => {
-                    tracing::warn!(socket = %self.path.display(), "the socket was deleted and is made again");
-                    // Nobody serves it any more when the daemon is about to end.
+                    tracing::warn!(socket = %self.path.display(), "the socket was deleted and has been recreated");
+                    // The send fails only if the daemon is shutting down.
                     drop(listeners.send(listener).await);
                 }
                 Err(error) => {
                     if !std::mem::replace(&mut logged, true) {
-                        tracing::error!(error = chain(&error), "the deleted socket cannot be made anew");
+                        tracing::error!(error = chain(&error), "cannot recreate the deleted socket");
                     }
                 }
             }

@@ -1,4 +1,4 @@
-//! A connection whose client may write requests as small programs do, and gets words with each refusal.
+//! A connection that repairs sloppy requests from minimal clients and adds a body to empty error responses.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -7,20 +7,20 @@ use std::task::{Context, Poll, ready};
 use berth_wire::request_lines::{RequestLines, with_words};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Room for the next piece of a request's head.
+/// Buffer size for reading request headers.
 const CHUNK_BYTES: usize = 4 * 1024;
 
-/// How the last answer begins before a connection becomes a stream.
+/// Start of an upgrade response.
 const UPGRADE_RESPONSE_PREFIX: &[u8] = b"HTTP/1.1 101 ";
 
 #[derive(Debug)]
 pub(super) struct RepairedStream<S> {
     stream: S,
     lines: RequestLines,
-    /// What was mended and not read yet, the next bytes last.
+    /// Repaired bytes that have not been read yet.
     ready: Vec<u8>,
     consumed: usize,
-    /// The connection has become a stream: what is written is no answer any more.
+    /// After an upgrade, writes are no longer HTTP responses.
     is_upgraded: bool,
 }
 
@@ -89,7 +89,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for RepairedStream<S> {
             self.is_upgraded |= bytes.starts_with(UPGRADE_RESPONSE_PREFIX);
             return Poll::Ready(Ok(written));
         };
-        // It is the last answer of the connection, and short: it goes out at once or not at all.
+        // This short response is the last on the connection, so it is written whole or not at all.
         ready!(Pin::new(&mut self.stream).poll_write(context, &with_body))?;
         Poll::Ready(Ok(bytes.len()))
     }

@@ -1,5 +1,5 @@
-//! Keeps the answer that turns a connection into a stream apart from the stream: the client has read it before anything
-//! follows. Clients that read ahead (docker-py) lose what comes with the answer, and a container's first words are fast.
+//! Delays stream data until the client has read the 101 response. Clients that read ahead (docker-py) lose
+//! data that arrives with the headers, as a container's first output often would.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -10,29 +10,29 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::UnixStream;
 use tokio::time::{Instant, Sleep, sleep};
 
-/// How such an answer begins.
+/// Start of an upgrade response.
 const UPGRADE_RESPONSE_PREFIX: &[u8] = b"HTTP/1.1 101 ";
 
-/// How long a client may take to read it; then the stream goes on all the same.
+/// How long to wait for the client to read the 101 response before streaming anyway.
 const CLIENT_READ_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How often is looked whether it has.
+/// How often to check whether the client has read the 101 response.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 #[derive(Debug)]
 enum Phase {
-    /// Answers like any others.
+    /// Ordinary HTTP responses.
     Http,
-    /// The answer is on its way.
+    /// The 101 response is sent but not yet read.
     Switching {
         since: Instant,
         poll_timer: Pin<Box<Sleep>>,
     },
-    /// The client has it.
+    /// The client has read the 101 response.
     Stream,
 }
 
-/// A connection whose writes wait where they have to.
+/// A connection that blocks writes after a 101 response until the client has read it.
 #[derive(Debug)]
 pub(super) struct UpgradeBarrier {
     stream: UnixStream,
@@ -51,7 +51,7 @@ impl UpgradeBarrier {
         let Phase::Switching { since, poll_timer } = &mut self.phase else {
             return Poll::Ready(());
         };
-        // Where the kernel does not tell, nothing is waited for.
+        // Do not wait if the kernel cannot report the number of unread bytes.
         while berth_exec::unread(&self.stream).is_ok_and(|bytes| bytes > 0)
             && since.elapsed() < CLIENT_READ_TIMEOUT
         {
@@ -137,7 +137,7 @@ mod tests {
             server.write_all(b"output").await.unwrap();
             server.write_all(b" and more").await.unwrap();
         });
-        // It waits for as long as nobody reads.
+        // The writer blocks until the client reads.
         let mut buffer = [0; 512];
         let early = timeout(Duration::from_millis(50), async {
             while !writer.is_finished() {

@@ -1,4 +1,5 @@
-//! What the files of the TCP ports hold. The process that speaks TLS cannot open a file: another one reads them for it.
+//! Certificates and key of the TCP ports. The process that terminates TLS cannot open files, so another
+//! process reads them for it.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,13 +13,13 @@ use rustls::server::NoServerSessionStorage;
 
 use crate::config::TlsFiles;
 
-/// Why the certificates of the TCP ports cannot be used. Flags are those of the command line.
+/// An invalid TLS setup for the TCP ports. Messages name the command-line flag.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// A file cannot be used.
     #[error(transparent)]
     File(#[from] NamedFileError),
-    /// The library refuses its own versions.
+    /// rustls rejected the protocol versions.
     #[error("TLS cannot be set up")]
     Setup(#[source] rustls::Error),
 }
@@ -29,14 +30,14 @@ const KEY: &str = "--tlskey";
 const CRL: &str = "--tlscrl";
 
 impl TlsFiles {
-    /// All of them, in the order in which [`TlsMaterial::parts`] has them.
+    /// All paths, in the order of [`TlsMaterial::parts`].
     pub(crate) fn paths(&self) -> Vec<PathBuf> {
         let all = [&self.ca, &self.cert, &self.key].into_iter().chain(&self.crl);
         all.cloned().collect()
     }
 }
 
-/// What the files hold.
+/// Contents of the CA, certificate, key and CRL files.
 pub(crate) struct TlsMaterial {
     ca: Pem,
     cert: Pem,
@@ -57,13 +58,13 @@ impl TlsMaterial {
         })
     }
 
-    /// What is in them, one after the other.
+    /// The file contents in order: CA, certificate, key, CRL.
     pub(crate) fn parts(&self) -> impl Iterator<Item = &[u8]> {
         let all = [&self.ca, &self.cert, &self.key].into_iter().chain(&self.crl);
         all.map(Pem::bytes)
     }
 
-    /// Those of another process; what is missing is empty.
+    /// Reassembles file contents sent by another process; missing parts are empty.
     pub(crate) fn from_parts(parts: Vec<Vec<u8>>, files: &TlsFiles) -> Self {
         let mut parts = parts.into_iter();
         let mut next = |path: &PathBuf| Pem::from_bytes(path, parts.next().unwrap_or_default());
@@ -76,7 +77,7 @@ impl TlsMaterial {
     }
 }
 
-/// Makes TLS of what the files hold.
+/// Builds the rustls server configuration.
 pub(crate) fn server_config(material: &TlsMaterial) -> Result<ServerConfig, TlsError> {
     let provider = Arc::new(provider());
     let TlsMaterial { ca, cert, key, crl } = material;
@@ -85,7 +86,7 @@ pub(crate) fn server_config(material: &TlsMaterial) -> Result<ServerConfig, TlsE
     let mut cas = cas.map_err(|source| ca_error(ca.unusable(source)))?;
     if let Some(crl) = crl {
         let crl_error = |error: FileError| error.named(CRL);
-        // A list that has run out lets nobody in.
+        // An expired CRL rejects all clients.
         let with_crl = cas.with_crls(crl.revoked().map_err(crl_error)?);
         cas = with_crl.map_err(|source| crl_error(crl.unusable(source)))?;
     }
@@ -100,7 +101,7 @@ pub(crate) fn server_config(material: &TlsMaterial) -> Result<ServerConfig, TlsE
         .with_cert_resolver(identity.resolver());
     // Offering more than HTTP/1.1 would break the streams of attach and exec.
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
-    // Whoever comes back shows a certificate again.
+    // Disable session resumption, so that every connection presents a certificate.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     Ok(config)

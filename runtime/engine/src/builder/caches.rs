@@ -1,4 +1,4 @@
-//! `RUN --mount=type=cache`: directories that builds keep for each other, and who may write there at the same time.
+//! `RUN --mount=type=cache`: directories shared between builds, and their locking.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{PermissionsExt, chown};
@@ -14,26 +14,26 @@ use super::sources::ResolvedSource;
 use super::stage::StageBuild;
 use crate::model::error::Failure;
 
-/// Permissions of a new one, unless the flag says otherwise.
+/// Default mode of a new cache directory.
 const DEFAULT_MODE: u32 = 0o755;
 
-/// The time between two looks whether another build has done with it.
+/// Retry interval while another build holds the lock.
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Commands that have one of the same name for themselves at the same time; a further one waits.
+/// Maximum concurrent `sharing=private` instances of a cache; further commands wait.
 const MAX_PRIVATE_INSTANCES: usize = 100;
 
-/// A cache that a command uses. It stays as long as this does.
+/// A cache directory in use, protected from pruning until this is dropped.
 #[derive(Debug)]
 pub(super) struct CacheGuard {
     pub(super) path: PathBuf,
     _pin: LayerPin,
-    /// Says to other builds how it is used.
+    /// A shared or exclusive `flock`, depending on `sharing`.
     _lock: File,
 }
 
 impl StageBuild<'_> {
-    /// What builds keep for each other. With `sharing=locked` it waits for others, with `private` nobody else has the same.
+    /// Acquires a cache directory. `sharing=locked` waits for other users; `sharing=private` takes an unused instance.
     pub(super) async fn acquire_cache(
         &self,
         instruction: &Instruction,
@@ -65,7 +65,7 @@ impl StageBuild<'_> {
         }
     }
 
-    /// None if somebody else has it.
+    /// Returns `None` if another build holds the lock.
     async fn try_acquire_cache(
         &self,
         instruction: &Instruction,
@@ -75,8 +75,7 @@ impl StageBuild<'_> {
     ) -> Result<Option<CacheGuard>, Failure> {
         let opened = self.builder.engine.actions.with_images(move |images| {
             let (path, pin) = images.cache_directory(&id)?;
-            let lock =
-                File::open(&path).map_err(berth_images::ImageError::io("opening a cache of a build"))?;
+            let lock = File::open(&path).map_err(berth_images::ImageError::io("opening a cache mount"))?;
             Ok((path, pin, lock))
         });
         let (path, pin, lock) = opened.await?;
@@ -84,7 +83,7 @@ impl StageBuild<'_> {
             Err(Errno::WOULDBLOCK) => return Ok(None),
             locked => locked.map_err(std::io::Error::from)?,
         }
-        // What it begins with counts once.
+        // Initial contents, owner and mode apply only to an empty cache.
         if fs::read_dir(&path)?.next().is_none() {
             if let Some(from) = flag.option(&["from"]).filter(|from| !from.is_empty()) {
                 self.seed_cache(instruction, flag, from, &path).await?;

@@ -1,4 +1,4 @@
-//! Further contexts of a build: folders that come with its files.
+//! Named build contexts: extra directories sent inside the main context.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,10 +13,10 @@ use super::{Builder, BuiltStage, MAX_IGNORE_FILE_BYTES};
 use crate::model::build::{CONTEXTS_INDEX, NAMED_CONTEXTS_DIR, NamedContext, parse_context_index};
 use crate::model::error::Failure;
 
-/// Where they are kept beside the files of the build.
+/// Workspace subdirectory for named contexts.
 const CONTEXTS_DIR: &str = "contexts";
 
-/// Takes them out of the files of the build, and reads what names mean.
+/// Moves the named contexts out of the main context and parses their index.
 pub(super) fn extract(files: &Path, directory: &Path) -> Result<BTreeMap<String, NamedContext>, Failure> {
     let sent = files.join(NAMED_CONTEXTS_DIR);
     if !is_directory(&sent) {
@@ -29,27 +29,29 @@ pub(super) fn extract(files: &Path, directory: &Path) -> Result<BTreeMap<String,
     parse_context_index(index.as_deref().unwrap_or(b"{}")).map_err(Failure::NoSuchThing)
 }
 
-/// A link is none: it could lead anywhere.
+/// Does not follow symlinks, which could point anywhere.
 fn is_directory(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok_and(|found| found.is_dir())
 }
 
 impl Builder {
-    /// The place of a folder.
+    /// Path of a named context's directory.
     pub(super) fn context_dir(&self, number: &str) -> Result<PathBuf, Failure> {
         let path = self.workspace.path().join(CONTEXTS_DIR).join(number);
         if is_directory(&path) {
             return Ok(path);
         }
-        // An empty one has left no trace in the archive.
+        // An empty directory has no entry in the archive.
         if fs::symlink_metadata(&path).is_err() {
             fs::create_dir_all(&path)?;
             return Ok(path);
         }
-        Err(Failure::NoSuchThing(format!("the context {number} is no folder")))
+        Err(Failure::NoSuchThing(format!(
+            "the context {number} is not a directory"
+        )))
     }
 
-    /// A folder as an image that has its files and nothing else.
+    /// Builds an image containing only the files of a named context.
     pub(super) async fn context_as_image(&self, number: &str) -> Result<BuiltStage, Failure> {
         let root = Arc::new(Root::at(&self.context_dir(number)?)?);
         let actions = self.engine.actions.clone();

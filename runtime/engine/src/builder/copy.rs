@@ -1,4 +1,4 @@
-//! Carrying out `COPY` and `ADD`: files go into the image.
+//! Executes `COPY` and `ADD`.
 
 use std::fs::File;
 use std::os::unix::ffi::OsStrExt;
@@ -13,7 +13,7 @@ use super::sources::{ResolvedSource, resolve_symlinks};
 use crate::model::error::Failure;
 
 impl CopyPlan {
-    /// Copies everything, and says which owner the image does not know. May block.
+    /// Copies all sources. Returns a warning if the `--chown` user or group is not in the image. May block.
     pub(super) fn copy(&self, root: &Root) -> Result<Option<PlanError>, Failure> {
         let owner = self.owner.as_deref().map(|text| owner_of(root, text));
         let (owner, unknown) = owner.transpose()?.unzip();
@@ -60,7 +60,7 @@ impl CopyPlan {
         {
             root.create_dir_all(target, owner)?;
             let top = root.directory(Path::new("/"))?.ok_or(Failure::Stopping)?;
-            // Its files belong to whom it says, unless the instruction says otherwise. They always keep their permissions.
+            // Extracted files keep the archive's owners unless `--chown` is given, and always keep their modes.
             let options = ExtractOptions {
                 owner: self.owner.as_ref().and(options.owner),
                 mode: None,
@@ -74,7 +74,7 @@ impl CopyPlan {
         } else {
             target.to_owned()
         };
-        // What a link leads to is written, as by a command.
+        // Follow a symlink at the destination, as `cp` would.
         let target = resolve_symlinks(root, &target)?;
         let directory = target.parent().unwrap_or(&target);
         let as_name = target.file_name().unwrap_or_default();
@@ -84,7 +84,7 @@ impl CopyPlan {
     }
 }
 
-/// A file that is an archive; none if it is anything else.
+/// Opens a file if it is an archive.
 fn open_archive(parent: &std::os::fd::OwnedFd, name: &[u8]) -> Result<Option<File>, Failure> {
     let open = || berth_images::open_file(parent, name);
     let Some(file) = open()? else {
@@ -93,14 +93,14 @@ fn open_archive(parent: &std::os::fd::OwnedFd, name: &[u8]) -> Result<Option<Fil
     Ok(if is_archive(file)? { open()? } else { None })
 }
 
-/// Whose the directories of an image's user are: root's while it names none that there is.
+/// UID and GID of the image's `USER`, for new directories; root if the user does not exist.
 pub(super) fn user_of(root: &Root, user: &str) -> Result<(u32, u32), Failure> {
     let accounts = root.account_files()?;
     Ok(berth_plan::account(&accounts.passwd, &accounts.group, user).unwrap_or_default())
 }
 
-/// `USER:GROUP`, by names of the image or numbers. A user alone has the group of that number, or else their own. Whom the image
-/// does not know is root, as for BuildKit; then it is said why.
+/// Resolves `USER:GROUP`, as names in the image or numbers. Without a group, a numeric user gets the same GID
+/// and a named user their primary group. Unknown names become root, as in BuildKit, with a warning.
 fn owner_of(root: &Root, text: &str) -> Result<((u32, u32), Option<PlanError>), Failure> {
     let accounts = root.account_files()?;
     let find = |text: &str| match text.parse() {

@@ -1,4 +1,4 @@
-//! What `COPY` and `ADD` copy: which files, where to, with which owners and permissions.
+//! Resolves the sources, destination, owner and mode of `COPY` and `ADD`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,17 +16,17 @@ use super::stage::StageBuild;
 use crate::model::build::{BuildFailure, NamedContext};
 use crate::model::error::Failure;
 
-/// Files that are to be copied, and where they go.
+/// A resolved `COPY` or `ADD` instruction.
 #[derive(Debug)]
 pub(super) struct CopyPlan {
     pub(super) sources: Vec<ResolvedSource>,
-    /// Absolute; ends with a slash where it was written as a directory.
+    /// Absolute; ends with a slash if it was written as a directory.
     pub(super) target: String,
     pub(super) owner: Option<String>,
     pub(super) mode: Option<ChmodSpec>,
     /// Archives are unpacked.
     pub(super) unpacks: bool,
-    /// The directories that files are in are made, too.
+    /// `--parents`: recreate the sources' parent directories.
     keeps_parents: bool,
     /// Files keep their owners: they come from an image.
     pub(super) keeps_owners: bool,
@@ -34,16 +34,16 @@ pub(super) struct CopyPlan {
     digest: String,
 }
 
-/// Flags of either instruction, and those of `ADD` alone.
+/// Flags of both `COPY` and `ADD`, then those of `ADD` only.
 const COMMON_FLAGS: [&str; 5] = ["chown", "chmod", "link", "parents", "exclude"];
 const ADD_FLAGS: [&str; 3] = ["checksum", "unpack", "keep-git-dir"];
 
 impl StageBuild<'_> {
-    /// Finds out what an instruction copies; files of other hosts are fetched.
+    /// Resolves a `COPY` or `ADD` instruction, downloading URL sources.
     pub(super) async fn resolve_copy(&self, instruction: &Instruction) -> Result<CopyPlan, Failure> {
         let planned = self.plan_copy(instruction).await;
         planned.map_err(|error| {
-            // Some say already where it is.
+            // Build errors already include the Dockerfile location.
             if matches!(error, Failure::Build(_)) {
                 return error;
             }
@@ -68,7 +68,7 @@ impl StageBuild<'_> {
             .partition(|arg| is_url(arg) || is_repository(arg));
         if let Some(url) = urls.iter().find(|url| !is_add || is_repository(url)) {
             let reason = if is_add {
-                "repositories of git are not fetched"
+                "git repositories are not supported"
             } else {
                 "source can't be a URL for COPY"
             };
@@ -117,7 +117,7 @@ impl StageBuild<'_> {
         found.await?
     }
 
-    /// The arguments, with variables in their places.
+    /// The arguments, with variables expanded.
     fn expanded_args(&self, instruction: &Instruction) -> Result<Vec<String>, Failure> {
         let (scope, escape) = (self.scope(), self.builder.stages.escape);
         let args = match instruction.json_arguments() {
@@ -127,7 +127,7 @@ impl StageBuild<'_> {
         args.map_err(|reason| Failure::NoSuchThing(reason.to_owned()))
     }
 
-    /// The value of a flag, with variables in their places.
+    /// The value of a flag, with variables expanded.
     fn flag(&self, instruction: &Instruction, name: &str) -> Result<Option<String>, Failure> {
         let value = instruction.flag(name);
         let value = value.map(|text| expand(text, &self.scope(), self.builder.stages.escape));
@@ -136,7 +136,7 @@ impl StageBuild<'_> {
             .map_err(|reason| Failure::NoSuchThing(format!("--{name}: {reason}")))
     }
 
-    /// The values of a flag that may be there several times.
+    /// The values of a repeatable flag.
     fn flags<'a>(&self, instruction: &'a Instruction, name: &str) -> Vec<&'a str> {
         let flags = instruction.flags.iter().filter(|(own, _)| own == name);
         flags.filter_map(|(_, value)| value.as_deref()).collect()
@@ -161,7 +161,7 @@ impl StageBuild<'_> {
         Ok(Some(directory))
     }
 
-    /// The stage or the image that files are taken from.
+    /// Resolves `--from` to a stage or an image.
     pub(super) async fn resolve_from(
         &self,
         from: &str,
@@ -178,7 +178,7 @@ impl StageBuild<'_> {
         }
     }
 
-    /// Where files are taken from: those of the build, another stage, or an image.
+    /// The root to copy from: a build context, another stage or an image.
     pub(super) async fn source_root(
         &self,
         from: Option<&str>,
@@ -218,13 +218,13 @@ fn check_flags(instruction: &Instruction) -> Result<(), String> {
     Ok(())
 }
 
-/// A flag that is set or not; without a value it is.
+/// Parses a boolean flag; a bare flag is true.
 fn bool_flag(instruction: &Instruction, name: &str) -> Option<bool> {
     let value = instruction.flag(name)?;
     Some(!["false", "0", "f", "False", "FALSE"].contains(&value))
 }
 
-/// A path of the image as an instruction means it.
+/// Resolves a destination path against the working directory.
 fn resolve_target(directory: &str, path: &str) -> String {
     let absolute = clean(&Path::new("/").join(directory).join(path));
     let absolute = absolute.to_string_lossy().into_owned();
@@ -237,7 +237,7 @@ fn resolve_target(directory: &str, path: &str) -> String {
 }
 
 impl CopyPlan {
-    /// A digest of all that has a meaning for the image.
+    /// Digest of all inputs that affect the image.
     pub(super) fn digest(&self) -> &str {
         &self.digest
     }
@@ -249,7 +249,7 @@ impl CopyPlan {
             } else {
                 find(root, pattern)?
             };
-            // What may be there or not is written as a pattern.
+            // A wildcard may match nothing; a literal path must exist.
             if found.is_empty() && !is_pattern(pattern) {
                 let prefix = if self.keeps_owners {
                     ""
@@ -272,7 +272,7 @@ impl CopyPlan {
         Ok(())
     }
 
-    /// Here-documents are neither left out nor unpacked.
+    /// Here-documents are never excluded or unpacked.
     fn find_heredocs(&mut self, heredocs: &Path) -> Result<(), Failure> {
         for mut found in find(&Arc::new(Root::at(heredocs)?), "*")? {
             found.never_unpack = true;

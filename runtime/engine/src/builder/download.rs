@@ -1,4 +1,4 @@
-//! `ADD` of files that are on other hosts.
+//! Downloads the URL sources of `ADD`.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -18,24 +18,23 @@ use super::Builder;
 use super::sources::ResolvedSource;
 use crate::model::error::Failure;
 
-/// The longest file that is fetched, in bytes.
+/// Size limit of a downloaded file.
 const MAX_DOWNLOAD_BYTES: u64 = 64 << 30;
 
-/// The longest that one may take.
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(4 * 3600);
 
-/// What only its owner may read: a server does not say who else may.
+/// Downloaded files are owner-only, since HTTP carries no permissions.
 const MODE: u32 = 0o600;
 
-/// What a file is called that has no name.
+/// File name for a URL that has none.
 const UNNAMED: &str = "__unnamed__";
 
-/// Whether a source is a file on another host.
+/// Whether a source is an HTTP or HTTPS URL.
 pub(super) fn is_url(source: &str) -> bool {
     source.starts_with("http://") || source.starts_with("https://")
 }
 
-/// Whether a source is a repository of git, which nobody here reads.
+/// Whether a source is a git repository, which is not supported.
 pub(super) fn is_repository(source: &str) -> bool {
     let path = source.split(['#', '?']).next().unwrap_or_default();
     let schemes = ["git://", "ssh://", "git@"];
@@ -43,7 +42,7 @@ pub(super) fn is_repository(source: &str) -> bool {
 }
 
 impl Builder {
-    /// Fetches a file. Without a name it cannot go into a directory.
+    /// Downloads a URL. Fails if the destination is a directory and the URL has no file name.
     pub(super) async fn download(
         &self,
         url: &str,
@@ -53,7 +52,7 @@ impl Builder {
         let failed = |reason: String| Failure::NoSuchThing(reason);
         if let Some(checksum) = checksum.filter(|checksum| !checksum.starts_with("sha256:")) {
             return Err(failed(format!(
-                "--checksum={checksum}: only sha256: is understood"
+                "--checksum={checksum}: only sha256: is supported"
             )));
         }
         let fetching = async {
@@ -70,17 +69,17 @@ impl Builder {
             Ok((path, digest))
         };
         let fetched = timeout(DOWNLOAD_TIMEOUT, fetching).await;
-        let (path, digest) = fetched.map_err(|_| failed(format!("{url}: it takes too long")))??;
+        let (path, digest) = fetched.map_err(|_| failed(format!("{url}: download timed out")))??;
         if let Some(expected) = checksum.filter(|checksum| *checksum != digest) {
             return Err(failed(format!("{url}: digest mismatch {digest}: {expected}")));
         }
         let directory = path.parent().unwrap_or(&path);
         let name = Path::new("/").join(path.file_name().unwrap_or_default());
         let found = ResolvedSource::open(&Arc::new(Root::at(directory)?), &name)?;
-        found.ok_or_else(|| failed(format!("{url}: it has gone")))
+        found.ok_or_else(|| failed(format!("{url}: downloaded file is missing")))
     }
 
-    /// Writes a file as it comes, and gives its digest.
+    /// Streams a download to disk and returns its digest.
     async fn save_download(&self, url: &str, file: WebFile, path: &Path) -> Result<String, Failure> {
         let modified = file.modified.as_deref().and_then(parse_http_date);
         let (reader, path) = (file.into_reader(), path.to_owned());
@@ -118,7 +117,7 @@ fn write(mut reader: impl Read, path: &Path, modified: Option<i64>) -> io::Resul
     Ok(digest)
 }
 
-/// Seconds since 1970 of `Tue, 05 Mar 2024 10:00:00 GMT`.
+/// Parses an HTTP date such as `Tue, 05 Mar 2024 10:00:00 GMT` into Unix seconds.
 fn parse_http_date(text: &str) -> Option<i64> {
     let format = format_description!(
         "[weekday repr:short], [day] [month repr:short] [year] [hour]:[minute]:[second] GMT"

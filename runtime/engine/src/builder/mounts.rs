@@ -1,4 +1,4 @@
-//! `RUN --mount`: what a command sees besides the image.
+//! Parses and prepares the mounts of `RUN --mount`.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -13,17 +13,17 @@ use super::sources::{ResolvedSource, clean};
 use super::stage::StageBuild;
 use crate::model::error::Failure;
 
-/// Where secrets are found.
+/// Default directory for secret mounts.
 const SECRETS_DIR: &str = "/run/secrets";
 
-/// Permissions of a secret, unless the flag says otherwise.
+/// Default mode of a secret file.
 const DEFAULT_SECRET_MODE: u32 = 0o400;
 
-/// All that one command sees.
+/// The `--mount` flags of one `RUN`.
 #[derive(Debug, Default)]
 pub(super) struct Mounts(Vec<MountFlag>);
 
-/// One flag.
+/// A parsed `--mount` flag.
 #[derive(Debug)]
 pub(super) struct MountFlag {
     kind: Kind,
@@ -36,7 +36,7 @@ enum Kind {
     Bind,
     Cache,
     Secret,
-    /// Keys of whoever builds. Nobody has any here: what can do without them does.
+    /// SSH agent forwarding. Not supported: ignored unless `required` is set.
     Ssh,
     Tmpfs,
 }
@@ -49,7 +49,7 @@ impl MountFlag {
             .map(String::as_str)
     }
 
-    /// An option without a value is as good as true.
+    /// Parses a boolean option; a bare option is true.
     fn is_set(&self, names: &[&str]) -> Option<bool> {
         self.option(names)
             .map(|value| value.is_empty() || value == "true" || value == "1")
@@ -67,7 +67,7 @@ impl MountFlag {
 }
 
 impl Mounts {
-    /// Reads the flags of an instruction.
+    /// Parses the `--mount` flags of an instruction.
     pub(super) fn parse(
         instruction: &Instruction,
         scope: &[String],
@@ -82,13 +82,13 @@ impl Mounts {
         Ok(Self(flags.collect::<Result<_, _>>()?))
     }
 
-    /// Where there is something that is no part of the image.
+    /// The mount points, which must not end up in the layer.
     pub(super) fn targets(&self) -> Vec<PathBuf> {
         let targets = self.0.iter().map(|flag| PathBuf::from(&flag.target));
         targets.filter(|target| !target.as_os_str().is_empty()).collect()
     }
 
-    /// Directories in memory.
+    /// The tmpfs mounts and their options.
     pub(super) fn tmpfs(&self) -> BTreeMap<String, String> {
         let flags = self.0.iter().filter(|flag| flag.kind == Kind::Tmpfs);
         let options = |flag: &MountFlag| {
@@ -151,7 +151,7 @@ fn parse(text: &str, directory: &str) -> Result<MountFlag, String> {
         .map(ToOwned::to_owned);
     flag.target = match target {
         Some(target) if !target.is_empty() => target,
-        // It is no file.
+        // SSH mounts and `env` secrets need no target path.
         _ if kind == Kind::Ssh || kind == Kind::Secret && flag.options.contains_key("env") => {
             return Ok(flag);
         }
@@ -163,7 +163,7 @@ fn parse(text: &str, directory: &str) -> Result<MountFlag, String> {
     Ok(flag)
 }
 
-/// A file or directory of the host as a container sees it.
+/// A bind mount of a host path.
 pub(super) fn bind_mount(path: &Path, target: &str, read_only: bool) -> Mount {
     Mount {
         kind: "bind".to_owned(),
@@ -175,7 +175,7 @@ pub(super) fn bind_mount(path: &Path, target: &str, read_only: bool) -> Mount {
 }
 
 impl StageBuild<'_> {
-    /// Gets ready what a command sees, and keeps the caches that it uses.
+    /// Prepares a command's mounts and acquires its cache directories.
     pub(super) async fn mounts(
         &self,
         instruction: &Instruction,
@@ -209,7 +209,7 @@ impl StageBuild<'_> {
         Ok((ready, caches))
     }
 
-    /// What the files are that a command sees: another build with other ones has to run it again.
+    /// Digests of the bind-mounted files, which are part of the step's cache key.
     pub(super) async fn mounted_digests(
         &self,
         instruction: &Instruction,
@@ -232,7 +232,7 @@ impl StageBuild<'_> {
         Ok(digests)
     }
 
-    /// Secrets that a command has as variables.
+    /// Secrets passed as environment variables.
     pub(super) fn secret_variables(&self, mounts: &Mounts) -> Result<Vec<String>, Failure> {
         let mut variables = Vec::new();
         for flag in mounts.0.iter().filter(|flag| flag.kind == Kind::Secret) {
@@ -243,7 +243,7 @@ impl StageBuild<'_> {
         Ok(variables)
     }
 
-    /// None when the request has no such secret, and the flag does not need it.
+    /// Looks up a secret in the request; `None` if it is missing and not `required`.
     fn find_secret(&self, flag: &MountFlag) -> Result<Option<&Vec<u8>>, Failure> {
         let names = ["id", "source", "src", "env"];
         let id = flag.option(&names).unwrap_or_default();
@@ -254,7 +254,7 @@ impl StageBuild<'_> {
         Ok(found)
     }
 
-    /// A secret as a file.
+    /// Writes a secret to a temporary file.
     fn secret(&self, flag: &MountFlag) -> Result<Option<PathBuf>, Failure> {
         let Some(secret) = self.find_secret(flag)? else {
             return Ok(None);
@@ -270,14 +270,15 @@ impl StageBuild<'_> {
         Ok(Some(path))
     }
 
-    /// Files of the build, a stage or an image: copied, so that nothing that is written there stays.
+    /// Host path for a bind mount of the context, a stage or an image. Except for a read-only context it is a
+    /// copy, so writes are discarded.
     async fn bind_source(&self, instruction: &Instruction, flag: &MountFlag) -> Result<PathBuf, Failure> {
         let from = flag.option(&["from"]).filter(|from| !from.is_empty());
         let source = source_of(flag);
         let context = fs::canonicalize(&self.builder.context)?;
         let path = context.join(source.strip_prefix("/").unwrap_or(&source));
         if from.is_none() && is_read_only(flag, true) {
-            // No link may lead out of them.
+            // Symlinks must not escape the build context.
             let real = fs::canonicalize(&path)
                 .ok()
                 .filter(|real| real.starts_with(&context));
@@ -300,7 +301,7 @@ impl StageBuild<'_> {
     }
 }
 
-/// The path that a flag takes from somewhere; all of it unless it says so.
+/// The mount's `source` path, `/` by default.
 pub(super) fn source_of(flag: &MountFlag) -> PathBuf {
     clean(&Path::new("/").join(flag.option(&["source", "src"]).unwrap_or_default()))
 }

@@ -1,4 +1,4 @@
-//! `RUN`: a container of what the image is so far; what it has written is the layer.
+//! `RUN`: runs a command in a container of the intermediate image and commits its changes as a layer.
 
 use berth_images::{BuiltLayer, HereDocument, Instruction, digest_of};
 use berth_wire::docker::{ContainerConfig, CreateRequest, HostConfig, ImageConfig, Words};
@@ -13,13 +13,13 @@ use crate::model::error::Failure;
 use crate::model::inputs::Change;
 use crate::service::engine_handle::Condition;
 
-/// The log that output is read from, whatever containers have otherwise.
+/// Build containers always use this log driver, because their output is read from the log.
 const LOG_DRIVER: &str = "json-file";
 
-/// Where a script is found that is written into the Dockerfile. Nothing in `/dev` becomes a part of the image.
+/// Mount point for a here-document script. Nothing in `/dev` ends up in the image.
 const SCRIPT_PATH: &str = "/dev/build-script";
 
-/// A command and what it needs.
+/// A resolved `RUN` instruction.
 #[derive(Debug)]
 pub(super) struct Command {
     args: Vec<String>,
@@ -28,22 +28,22 @@ pub(super) struct Command {
     mounts: Mounts,
     created_by: String,
     key: String,
-    /// What the file is that is run.
+    /// Contents of the here-document script, if any.
     script: Option<String>,
 }
 
 impl Command {
-    /// As the history of the image shows it.
+    /// The command as shown in the image history.
     pub(super) fn created_by(&self) -> &str {
         &self.created_by
     }
 
-    /// What else its result depends on.
+    /// The command's part of the step's cache key.
     pub(super) fn key(&self) -> &str {
         &self.key
     }
 
-    /// Counts in what it sees besides the image.
+    /// Adds the digests of mounted files to the cache key.
     pub(super) fn add_to_key(&mut self, digests: &[String]) {
         self.key = digest_of(
             [digests, std::slice::from_ref(&self.key)]
@@ -58,13 +58,13 @@ impl Command {
     }
 }
 
-/// A container that goes when the build does.
+/// An intermediate container, removed on drop.
 struct StepContainer {
     engine: EngineHandle,
     id: String,
-    /// The image that it was made of.
+    /// ID of the container's temporary image.
     temp_image: String,
-    /// What is mounted in it and must not go meanwhile.
+    /// Keeps the cache mounts locked and pinned while the container exists.
     _caches: Vec<CacheGuard>,
     is_removed: bool,
 }
@@ -95,7 +95,7 @@ impl Drop for StepContainer {
         let (engine, id, temp_image) = (self.engine.clone(), self.id.clone(), self.temp_image.clone());
         tokio::spawn(async move {
             if let Err(error) = engine.containers().change(&id, REMOVAL).await {
-                tracing::warn!(container = id, %error, "a container of a build was not removed");
+                tracing::warn!(container = id, %error, "cannot remove intermediate container");
             }
             engine
                 .actions
@@ -107,7 +107,7 @@ impl Drop for StepContainer {
 }
 
 impl StageBuild<'_> {
-    /// Finds out what an instruction runs.
+    /// Resolves a `RUN` instruction.
     pub(super) fn command(&self, instruction: &Instruction) -> Result<Command, Failure> {
         let failed = |reason: String| -> Failure {
             BuildFailure::at_instruction(self.builder.dockerfile_name(), instruction, reason).into()
@@ -171,7 +171,7 @@ impl StageBuild<'_> {
         })
     }
 
-    /// Runs a command, and makes a layer of what it has written.
+    /// Runs a command and commits its changes as a layer.
     pub(super) async fn run(
         &self,
         instruction: &Instruction,
@@ -187,7 +187,7 @@ impl StageBuild<'_> {
         let containers = engine.containers();
         let volumes: Vec<String> = self.built.draft.config().volumes.keys().cloned().collect();
         if !volumes.is_empty() {
-            // Commands find their places, as they would in a container.
+            // Create the `VOLUME` directories, which a regular container would have.
             containers
                 .files(&id)
                 .await?
@@ -223,7 +223,7 @@ impl StageBuild<'_> {
             container.remove().await?;
             return Err(failure.into());
         }
-        // Nobody starts or removes it meanwhile.
+        // This handle prevents the container from being started or removed.
         let files = containers.files(&id).await?;
         let (upper, ids) = (
             engine.actions.directory(&id).join("upper"),
@@ -232,7 +232,7 @@ impl StageBuild<'_> {
         let targets = command.mounts.targets();
         let taken = engine.actions.with_images(move |images| {
             let dropped = berth_images::drop_mount_points(&upper, &targets);
-            dropped.map_err(berth_images::ImageError::io("taking away the places of mounts"))?;
+            dropped.map_err(berth_images::ImageError::io("removing mount points"))?;
             images.commit_upper_dir(&upper, ids)
         });
         let layer = taken.await?;
@@ -249,7 +249,7 @@ impl StageBuild<'_> {
     ) -> Result<StepContainer, Failure> {
         let engine = &self.builder.engine;
         let image_config = self.built.draft.config();
-        // No ports: it is no service, and nobody is to find it.
+        // Omit exposed ports, so that the container is not registered for service discovery.
         let config = ImageConfig {
             user: image_config.user.clone(),
             env: image_config.env.clone(),
@@ -309,7 +309,7 @@ impl StageBuild<'_> {
         }
     }
 
-    /// A script as a file that the container sees.
+    /// Writes a script to a file and returns its bind mount.
     fn script(&self, text: &str) -> Result<berth_wire::docker::Mount, Failure> {
         use std::os::unix::fs::PermissionsExt;
         let path = self.builder.create_temp_dir("script")?.join("run");
@@ -326,7 +326,7 @@ fn is_bare_heredoc(arguments: &str) -> bool {
         && !arguments.contains([';', '&', '|', '>'])
 }
 
-/// What a message says of a command: a script may have many lines.
+/// Shortens a multi-line command to its first line, for error messages.
 fn first_line(command: &str) -> String {
     match command.trim_end().split_once('\n') {
         Some((first, _)) => format!("{first} …"),

@@ -1,4 +1,4 @@
-//! Finding the files that an instruction names.
+//! Resolves the source paths and wildcards of an instruction.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -10,22 +10,22 @@ use berth_images::{CopyFilter, CopySource, IgnoreRules, is_pattern, matching_nam
 
 use crate::model::error::Failure;
 
-/// As many links as the kernel follows on one path.
+/// The kernel's limit on symlinks followed in one path.
 const MAX_SYMLINKS: usize = 40;
 
 /// A file or directory that is copied.
 #[derive(Debug)]
 pub(super) struct ResolvedSource {
-    /// As it was found.
+    /// The path before symlink resolution.
     pub(super) path: PathBuf,
     pub(super) source: CopySource,
     pub(super) is_directory: bool,
-    /// It is no archive that is to be unpacked, whatever is in it.
+    /// Never unpack this source, even if it is an archive.
     pub(super) never_unpack: bool,
 }
 
 impl ResolvedSource {
-    /// Looks at a path; none when nothing is there. A link stands for what it leads to.
+    /// Opens a path, following symlinks; `None` if it does not exist.
     pub(super) fn open(root: &Arc<Root>, path: &Path) -> Result<Option<Self>, Failure> {
         let real = resolve_symlinks(root, path)?;
         let Some(metadata) = root.metadata(&real, false)? else {
@@ -48,7 +48,8 @@ impl ResolvedSource {
         }))
     }
 
-    /// Leaves out what patterns say, by names below it, or by its own if it is a file. Whether something is left.
+    /// Applies exclude patterns to a directory's contents or a file's name. Returns false if the source
+    /// itself is excluded.
     pub(super) fn apply_excludes(&mut self, ignored: &IgnoreRules) -> Result<bool, Failure> {
         if let CopySource::Contents(directory, choice) = &mut self.source {
             choice.exclude_matching(directory, ignored)?;
@@ -57,13 +58,13 @@ impl ResolvedSource {
         Ok(!ignored.excludes(&self.name().to_string_lossy()))
     }
 
-    /// What the last part of its path is.
+    /// The last path component.
     pub(super) fn name(&self) -> &OsStr {
         self.path.file_name().unwrap_or_default()
     }
 }
 
-/// Where a path leads if a link is at its end.
+/// Resolves symlinks in the last path component.
 pub(super) fn resolve_symlinks(root: &Root, path: &Path) -> Result<PathBuf, Failure> {
     let mut real = path.to_owned();
     for _ in 0..MAX_SYMLINKS {
@@ -75,14 +76,15 @@ pub(super) fn resolve_symlinks(root: &Root, path: &Path) -> Result<PathBuf, Fail
     Ok(real)
 }
 
-/// All that a path with patterns means, in order.
+/// All sources that match a glob pattern, in order.
 pub(super) fn find(root: &Arc<Root>, pattern: &str) -> Result<Vec<ResolvedSource>, Failure> {
     let found = expand_glob(root, PathBuf::from("/"), pattern, false)?;
     let found = found.iter().map(|path| ResolvedSource::open(root, path));
     found.filter_map(Result::transpose).collect()
 }
 
-/// The same as one directory, of which only that is copied, with the directories that it is in. Those before `/./` are not.
+/// For `--parents`: returns one directory source restricted to the matches and their parents. Components
+/// before `/./` are stripped.
 pub(super) fn find_with_parents(root: &Arc<Root>, pattern: &str) -> Result<Option<ResolvedSource>, Failure> {
     let (before, pattern) = pattern.split_once("/./").unwrap_or(("/", pattern));
     let pivot = clean(&Path::new("/").join(before));
@@ -106,7 +108,7 @@ pub(super) fn find_with_parents(root: &Arc<Root>, pattern: &str) -> Result<Optio
     }))
 }
 
-/// The paths that a pattern below a directory means; in a deep one `**` stands for any number of directories.
+/// Expands a glob pattern under a directory. If `recursive`, `**` matches any number of directories.
 fn expand_glob(
     root: &Arc<Root>,
     from: PathBuf,
@@ -137,7 +139,7 @@ fn expand_glob(
     Ok(found)
 }
 
-/// A directory and all that are below it; links are not followed.
+/// Collects a directory and all its subdirectories, without following symlinks.
 fn collect_directories(root: &Arc<Root>, path: PathBuf, found: &mut Vec<PathBuf>) -> Result<(), Failure> {
     let mut pending = vec![path];
     while let Some(path) = pending.pop() {
@@ -153,7 +155,7 @@ fn collect_directories(root: &Arc<Root>, path: PathBuf, found: &mut Vec<PathBuf>
     Ok(())
 }
 
-/// A name without the backslashes that take their meaning from letters.
+/// Removes backslash escapes from a name.
 fn unescape(name: &[u8]) -> Vec<u8> {
     let mut bytes = name.iter().copied();
     let mut plain = Vec::new();

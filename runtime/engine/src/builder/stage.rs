@@ -1,4 +1,4 @@
-//! One stage of a build: what each instruction makes of the image.
+//! Executes the instructions of one build stage.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -16,31 +16,31 @@ use super::{BuildEvent, Builder, BuiltStage};
 use crate::model::build::{BuildFailure, Variables};
 use crate::model::error::Failure;
 
-/// A stage that is being made.
+/// A build stage in progress.
 pub(super) struct StageBuild<'a> {
     pub(super) builder: &'a Builder,
     pub(super) index: usize,
     pub(super) built: BuiltStage,
     pub(super) variables: Variables,
-    /// The stages before it.
+    /// The earlier stages.
     pub(super) done: &'a BTreeMap<usize, BuiltStage>,
     cache_entries: &'a mut Vec<(String, PendingImage)>,
-    /// `CMD` was in this stage: only another one's goes with a new `ENTRYPOINT`.
+    /// Whether this stage has set `CMD`. `ENTRYPOINT` resets only an inherited `CMD`.
     has_command: bool,
 }
 
-/// What an instruction comes to.
+/// A resolved instruction.
 struct Step {
     config: ImageConfig,
     created_by: String,
     work: StepAction,
 }
 
-/// What has to be done for it, unless it was before.
+/// The action of a step, executed on a cache miss.
 enum StepAction {
     /// Only the configuration changes.
     ConfigOnly,
-    /// A directory, and whose it is.
+    /// Create a directory owned by this user.
     Directory(PathBuf, String),
     Copy(Box<CopyPlan>),
     Run(Box<Command>),
@@ -73,10 +73,10 @@ impl<'a> StageBuild<'a> {
         }
     }
 
-    /// What the image that it begins with has left to be done.
+    /// Takes the base image's `ONBUILD` triggers.
     pub(super) fn triggers(&mut self) -> Result<Vec<Instruction>, Failure> {
         let triggers = self.built.draft.take_triggers();
-        // They have no line of their own here: that of the image has brought them.
+        // Triggers have no line in this Dockerfile, so report the `FROM` line.
         let line = self.builder.stages.all[self.index].from.line;
         let triggers = triggers.iter().map(|text| match Dockerfile::parse_one(text) {
             Ok(trigger) => Ok(Instruction { line, ..trigger }),
@@ -91,7 +91,7 @@ impl<'a> StageBuild<'a> {
         BuildFailure::at_instruction(self.builder.dockerfile_name(), instruction, reason).into()
     }
 
-    /// What texts of this stage may name.
+    /// The `ARG` and `ENV` variables available for expansion.
     pub(super) fn scope(&self) -> Vec<String> {
         [
             self.variables.stage_args(),
@@ -100,7 +100,7 @@ impl<'a> StageBuild<'a> {
         .concat()
     }
 
-    /// Carries out an instruction, or finds what it came to the last time.
+    /// Executes an instruction, or reuses its cached result.
     pub(super) async fn execute(&mut self, instruction: &Instruction) -> Result<(), Failure> {
         let step = self.plan(instruction).await?;
         let config = serde_json::to_string(&step.config)?;
@@ -162,7 +162,7 @@ impl<'a> StageBuild<'a> {
         let (unknown, layer) = done.map_err(|error| self.failed(instruction, error))?;
         if let Some(unknown) = unknown {
             let (file, line) = (self.builder.dockerfile_name(), instruction.line);
-            let note = format!("[Warning] {file}:{line}: {instruction}: {unknown}; root takes their place");
+            let note = format!("[Warning] {file}:{line}: {instruction}: {unknown}; using root instead");
             self.builder.emit(BuildEvent::Note(note)).await?;
         }
         Ok(layer)
@@ -226,7 +226,9 @@ impl<'a> StageBuild<'a> {
                 self.change(&mut config, &text, instruction)?;
                 StepAction::ConfigOnly
             }
-            Keyword::From => return Err(self.failed(instruction, "FROM is no trigger")),
+            Keyword::From => {
+                return Err(self.failed(instruction, "FROM is not allowed as an ONBUILD trigger"));
+            }
         };
         Ok(Step {
             config,
@@ -240,7 +242,7 @@ impl<'a> StageBuild<'a> {
         args.map_err(|reason| self.failed(instruction, reason))
     }
 
-    /// Says that an instruction has nothing but variables that are empty.
+    /// Warns if an instruction's arguments expand to nothing.
     async fn warn_if_empty(&self, instruction: &Instruction) -> Result<(), Failure> {
         let applies = [Keyword::Expose, Keyword::User, Keyword::Workdir].contains(&instruction.keyword);
         if applies
@@ -263,7 +265,7 @@ impl<'a> StageBuild<'a> {
         instruction: &Instruction,
     ) -> Result<(), Failure> {
         if instruction.arguments.is_empty() {
-            // A shell that waits for what it is to do.
+            // Without arguments, run the bare shell (no `-c`).
             let mut shell = self.shell("");
             shell.pop();
             config.cmd = Some(Words(shell));
@@ -288,7 +290,7 @@ impl<'a> StageBuild<'a> {
         changed.map_err(|error| self.failed(instruction, error))
     }
 
-    /// What runs a text.
+    /// Wraps a command line in the image's `SHELL`.
     pub(super) fn shell(&self, text: &str) -> Vec<String> {
         shell_command(text, self.built.draft.config().shell.as_deref())
     }

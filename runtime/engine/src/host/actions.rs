@@ -1,4 +1,4 @@
-//! What takes time or touches the host: each action runs outside of the event loop and reports back to it.
+//! Slow or host-modifying operations. Each runs outside the event loop and reports back to it.
 
 mod cleanup;
 mod deadlines;
@@ -55,22 +55,22 @@ pub(crate) use mounts::InitProgram;
 pub(crate) use ports::PortAllocator;
 pub(crate) use probe::DueProbe;
 
-/// How long what has happened to containers may wait for an answer that needs a flush, too.
+/// How long container state changes may stay unsaved, so that they can share a flush with a request.
 const RECORD_FLUSH_DELAY: Duration = Duration::from_millis(100);
 
-/// How long a container that is started again stays registered where it was.
+/// How long a restarting container keeps its old registration.
 const RESTART_REGISTRATION_GRACE: Duration = Duration::from_secs(1);
 
-/// Only asks whether there is somebody to send a signal to.
+/// Signal 0 only checks that the process exists.
 const NO_SIGNAL: i32 = 0;
 
-/// Everything that actions need; cheap to clone.
+/// Handle for running actions on the host; cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct Actions {
     pub(crate) shared: Arc<Shared>,
 }
 
-/// What all actions share.
+/// State shared by all actions.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) launcher: Launcher,
@@ -78,7 +78,7 @@ pub(crate) struct Shared {
     /// The containers that were started with a deadline.
     pub(crate) with_deadline: Mutex<BTreeSet<String>>,
     pub(crate) images: ImageStore,
-    /// Those of containers that have users of their own.
+    /// The user namespace for containers with remapped users.
     pub(crate) users: Option<UserRemap>,
     pub(crate) volumes: Volumes,
     pub(crate) views: RootfsLocks,
@@ -97,20 +97,20 @@ pub(crate) struct Shared {
     /// The address of that bridge, by which containers reach the host.
     pub(crate) host: Ipv4Addr,
     pub(crate) cgroup_parent: String,
-    /// The longest packet of networks without one of their own, in bytes.
+    /// Default MTU of networks, in bytes.
     pub(crate) mtu: Option<u32>,
 }
 
-/// What is said to a client that asks for a weight of block devices where there is none; Docker's words.
+/// Docker's warning when the host does not support block I/O weight.
 pub(crate) const NO_IO_WEIGHT: &str =
     "Your kernel does not support Block I/O weight or the cgroup is not mounted. Weight discarded.";
 
-/// What is said to a client that limits the kernel's own memory, which no kernel does any more; Docker's words.
+/// Docker's warning for a kernel memory limit, which kernels no longer support.
 pub(crate) const NO_KERNEL_MEMORY: &str =
     "Specifying a kernel memory limit is deprecated and will be removed in a future release.";
 
 impl Shared {
-    /// What is known about the host, with the AppArmor profiles that are loaded now: they come and go.
+    /// The host's capabilities, with a fresh list of the loaded AppArmor profiles.
     pub(crate) fn current_host_info(&self) -> Cow<'_, HostFeatures> {
         match &self.facts.apparmor {
             None => Cow::Borrowed(&*self.facts),
@@ -122,7 +122,7 @@ impl Shared {
     }
 }
 
-/// A request that has been understood.
+/// A validated create request, merged with the image's configuration.
 #[derive(Debug)]
 pub(crate) struct ResolvedRequest {
     pub(crate) spec: Spec,
@@ -132,7 +132,7 @@ pub(crate) struct ResolvedRequest {
 }
 
 impl Actions {
-    /// Understands a create request. Pure and quick: the event loop calls it itself.
+    /// Validates and resolves a create request. Pure and fast, so the event loop calls it directly.
     pub(crate) fn resolve(
         &self,
         request: &CreateRequest,
@@ -166,7 +166,7 @@ impl Actions {
         if !unknown.is_empty() {
             let names = unknown.join(", ");
             warnings.push(format!(
-                "the seccomp profile forbids system calls that nobody knows, so it has no effect on them: {names}"
+                "the seccomp profile forbids unknown system calls, so it has no effect on them: {names}"
             ));
         }
         Ok(ResolvedRequest {
@@ -185,7 +185,7 @@ impl Actions {
         }
     }
 
-    /// The files of a container.
+    /// Host paths of a container's files.
     pub(crate) fn paths(&self, id: &str) -> Paths {
         let directory = self.directory(id);
         let path = |name: &str| directory.join(name).to_string_lossy().into_owned();
@@ -203,7 +203,7 @@ impl Actions {
         self.shared.directories.path_of(id)
     }
 
-    /// Sends a signal; the reply, if there is one, is answered when it has been sent.
+    /// Sends a signal, then completes `reply` if there is one.
     pub(crate) fn signal(&self, id: &str, signal: i32, reply: Option<Reply<Outcome>>) {
         let (shared, id) = (Arc::clone(&self.shared), id.to_owned());
         self.shared.runtime.spawn_blocking(move || {
@@ -211,13 +211,13 @@ impl Actions {
             match (reply, sent) {
                 (Some(reply), sent) => drop(reply.send(sent.map(|()| Outcome::Done).map_err(Failure::from))),
                 (None, Ok(())) => {}
-                // The process may have ended a moment ago; its exit is on the way then.
+                // The process may have just exited; its exit event will follow.
                 (None, Err(error)) => tracing::debug!(container = id, signal, %error, "signal was not sent"),
             }
         });
     }
 
-    /// Reports `RestartDue` after so many milliseconds.
+    /// Sends `RestartDue` after the given delay.
     pub(crate) fn arm_restart(&self, id: &str, number: u64, milliseconds: u64) {
         let (inputs, id) = (self.shared.inputs.clone(), id.to_owned());
         self.shared.runtime.spawn(async move {
@@ -226,7 +226,7 @@ impl Actions {
         });
     }
 
-    /// Reports `ReturnOverdue` when a container that is started again should have been back.
+    /// Sends `ReturnOverdue` when a restarting container's registration grace period expires.
     pub(crate) fn arm_registration_grace(&self, id: &str, exits: u64) {
         let (inputs, id) = (self.shared.inputs.clone(), id.to_owned());
         self.shared.runtime.spawn(async move {
@@ -235,7 +235,7 @@ impl Actions {
         });
     }
 
-    /// Reports `RecordsDue` after a moment.
+    /// Sends `RecordsDue` after `RECORD_FLUSH_DELAY`.
     pub(crate) fn arm_record_flush(&self) {
         let inputs = self.shared.inputs.clone();
         self.shared.runtime.spawn(async move {
@@ -244,7 +244,7 @@ impl Actions {
         });
     }
 
-    /// Reports `GraceOver` after so many seconds.
+    /// Sends `GraceOver` when the stop timeout expires.
     pub(crate) fn arm_grace(&self, id: &str, number: u64, seconds: u64) {
         let (inputs, id) = (self.shared.inputs.clone(), id.to_owned());
         self.shared.runtime.spawn(async move {
@@ -260,12 +260,12 @@ impl Actions {
         Ok(Attached::new(attached.await??)?)
     }
 
-    /// Has the keeper forget what has ended, or what nobody will ask for when it has.
+    /// Tells the keeper to discard a process's exit status, now or when it exits.
     pub(crate) fn forget(&self, id: &str) {
         let (shared, id) = (Arc::clone(&self.shared), id.to_owned());
         self.shared.runtime.spawn_blocking(move || {
             if let Err(error) = shared.launcher.forget(&id) {
-                tracing::debug!(id, %error, "the keeper did not forget a process");
+                tracing::debug!(id, %error, "cannot drop the process from the keeper");
             }
         });
     }
@@ -277,8 +277,8 @@ impl Actions {
         Ok(resized.await??)
     }
 
-    /// Makes sure that a process which was taken by its number was the container's: the news of an end may be on its way,
-    /// and the number somebody else's, but not as long as the keeper has the process.
+    /// Guards against PID reuse after a lookup by PID: an exit event may be in flight, but the PID is valid
+    /// as long as the keeper has the process.
     pub(crate) fn check_running(&self, id: &str) -> Result<(), ExecError> {
         self.shared.launcher.signal(id, NO_SIGNAL)
     }
@@ -302,10 +302,10 @@ impl Actions {
         });
     }
 
-    /// From a thread that may block.
+    /// Sends an input to the event loop from a blocking thread.
     fn report_blocking(&self, input: Input) {
         if let Some(inputs) = self.shared.inputs.upgrade() {
-            // After the end of the loop nobody needs the news.
+            // The send fails only if the event loop has stopped.
             drop(inputs.blocking_send(input));
         }
     }
@@ -328,7 +328,7 @@ impl Actions {
     }
 }
 
-/// How a process ended, in the words of the records.
+/// Converts the keeper's exit status to the stored form.
 pub(crate) fn process_exit(exit: &Exit) -> ProcessExit {
     ProcessExit {
         code: i64::from(exit.code),

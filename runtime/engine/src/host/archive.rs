@@ -1,7 +1,7 @@
-//! The files of a container from outside: where they are, what they are, and archives of them.
+//! Access to a container's files for `cp` and `export`: path resolution, stat and tar archives.
 //!
-//! A running container is looked at through its own first process, so with all that is mounted in it. The root of one that
-//! does not run is mounted for the moment, and a path below one of its mounts is looked for where that mount comes from.
+//! A running container is accessed through the root of its init process, including all mounts. A stopped
+//! container's rootfs is mounted temporarily, and paths under a mount resolve in the mount's source.
 
 use std::io::{self, Read, Write};
 use std::os::fd::OwnedFd;
@@ -20,42 +20,42 @@ use crate::model::clock;
 use crate::model::container::{Container, Status};
 use crate::model::error::Failure;
 
-/// A directory of the engine, with the files there that a container sees: where it sees them, and their names.
+/// The directory of a container's engine-managed files, with each file's container path and name.
 type ManagedFiles = (Root, Vec<(String, &'static str)>);
 
-/// A container whose files somebody looks at: it is neither started nor removed meanwhile.
+/// A container locked for file access: it cannot be started or removed.
 #[derive(Debug)]
 pub(crate) struct HeldContainer {
     pub(crate) container: Arc<Container>,
-    /// That of its first process, if it runs.
+    /// The root of the init process, if the container is running.
     pub(crate) root: Option<Arc<Root>>,
     pub(crate) view: Arc<RootfsReadGuard>,
 }
 
-/// A path of a container.
+/// A resolved path in a container.
 #[derive(Debug)]
 pub(crate) struct PathInContainer {
     root: Arc<Root>,
-    /// Below that root; absolute and clean.
+    /// Absolute, normalized path within `root`.
     path: PathBuf,
-    /// The directory that it is in, as the container sees it.
+    /// The parent directory, as the container sees it.
     parent: PathBuf,
-    /// A link at its end is followed: it was written as a directory.
+    /// Follow a final symlink, because the path ended with `/` or `/.`.
     follow: bool,
-    /// What its last name is in archives.
+    /// Name of the top-level entry in an archive.
     archive_name: String,
-    /// As it was asked for.
+    /// The path as the client gave it.
     requested: String,
     container: String,
-    /// The container's users, if they are not the host's.
+    /// The container's remapped IDs, if it has a user namespace.
     ids: Option<IdMapping>,
-    /// Where the engine keeps files that the container sees below this path, and those files by their paths below it. Those of one
-    /// that runs are mounted in it.
+    /// Engine-managed files (such as `/etc/hosts`) under this path, with their relative paths. `None` for a
+    /// running container, which has them mounted.
     managed: Option<(Root, Vec<(String, &'static str)>)>,
 }
 
 impl Actions {
-    /// Finds the place of a path.
+    /// Resolves a container path to the root that holds it.
     pub(crate) fn resolve_path(
         &self,
         held: &HeldContainer,
@@ -99,8 +99,8 @@ impl Actions {
         })
     }
 
-    /// The container's hosts, hostname and resolv.conf, as far as they are at a path or below it: those of its last run. One that has
-    /// never run has none, nor does one with mounts of its user in their place.
+    /// The `hosts`, `hostname` and `resolv.conf` of the last run that are at or under `path`. Omits files
+    /// that a user mount replaces; a container that never ran has none.
     fn managed_files(&self, container: &Container, path: &Path) -> Result<Option<ManagedFiles>, Failure> {
         let directory = self.directory(container.spec.network_of.as_ref().unwrap_or(&container.id));
         let is_replaced = |target: &str| {
@@ -119,7 +119,7 @@ impl Actions {
         Ok(Some((Root::at(&directory)?, files)))
     }
 
-    /// Whether what is at a path can be changed by nobody.
+    /// Returns an error if the path is on a read-only mount or rootfs.
     pub(crate) fn read_only_error(&self, container: &Container, requested: &str) -> Option<Failure> {
         let (path, ..) = parse_path(requested);
         match containing_mount(container, &path) {
@@ -133,7 +133,7 @@ impl Actions {
         }
     }
 
-    /// The root of a container: its own view while it runs.
+    /// The container's root directory; includes its mounts while it is running.
     pub(crate) fn root_of(&self, held: &HeldContainer) -> Result<Arc<Root>, Failure> {
         match &held.root {
             Some(root) => Ok(Arc::clone(root)),
@@ -152,7 +152,7 @@ impl Actions {
         Ok(Some(account))
     }
 
-    /// The root of a container that runs.
+    /// The root directory of a running container.
     pub(crate) fn root_of_process(&self, container: &Container) -> Result<Root, Failure> {
         let pid = u32::try_from(container.run.pid).unwrap_or_default();
         let root = Root::of_process(pid)?;
@@ -160,7 +160,7 @@ impl Actions {
         Ok(root)
     }
 
-    /// Writes everything that a container has, without what is mounted in it. The root is that of [`Actions::root_of`].
+    /// Writes the container's rootfs as a tar archive, excluding mounts. `root` comes from [`Actions::root_of`].
     pub(crate) fn export(
         &self,
         held: &HeldContainer,
@@ -183,7 +183,7 @@ impl Actions {
     }
 }
 
-/// The clean path, whether its end is followed, and what it is called.
+/// Returns the normalized path, whether to follow a final symlink, and the name in archives.
 fn parse_path(requested: &str) -> (PathBuf, bool, String) {
     let mut path = PathBuf::from("/");
     for component in Path::new(requested).components() {
@@ -213,7 +213,7 @@ impl PathInContainer {
         found.ok_or_else(|| self.missing())
     }
 
-    /// What is there.
+    /// Stats the path, in Docker's format.
     pub(crate) fn stat(&self) -> Result<PathStat, Failure> {
         let metadata = self.metadata()?;
         let name = match self.path.file_name() {
@@ -239,7 +239,7 @@ impl PathInContainer {
         })
     }
 
-    /// Writes it as an archive.
+    /// Writes the file or directory as a tar archive.
     pub(crate) fn pack(&self, writer: &mut dyn Write) -> Result<(), Failure> {
         if self.metadata()?.kind() == FileType::Directory {
             let directory = self.root.directory(&self.path)?.ok_or_else(|| self.missing())?;
@@ -263,7 +263,7 @@ impl PathInContainer {
         Ok(berth_images::end_archive(writer)?)
     }
 
-    /// Writes the files that the engine keeps for the container, in the places of those that its root has there.
+    /// Archives the engine-managed files instead of their placeholders in the rootfs.
     fn pack_managed_files(&self, writer: &mut dyn Write) -> Result<(), Failure> {
         let Some((root, files)) = &self.managed else {
             return Ok(());
@@ -278,7 +278,7 @@ impl PathInContainer {
         Ok(())
     }
 
-    /// Puts an archive into it.
+    /// Extracts a tar archive into this directory.
     pub(crate) fn extract(&self, archive: impl Read + Send, options: ExtractOptions) -> Result<(), Failure> {
         let options = ExtractOptions {
             ids: self.ids,
@@ -307,7 +307,7 @@ fn is_read_only(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::ReadOnlyFilesystem
 }
 
-/// Permissions and kind as Go's `os.FileMode` has them.
+/// Permissions and file type, encoded as Go's `os.FileMode`.
 fn go_mode(metadata: &PathMetadata) -> u32 {
     const SETUID: u32 = 0o4000;
     const SETGID: u32 = 0o2000;

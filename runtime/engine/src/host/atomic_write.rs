@@ -1,13 +1,13 @@
-//! Small files that are there as a whole or not at all, also after a power cut or on a full disk.
+//! Atomic writes of small files, safe against power loss and a full disk.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::Path;
 
-/// Writes a file. It is on the disk when this returns.
+/// Atomically replaces a file and syncs it to disk.
 ///
 /// # Errors
-/// When the disk refuses: what was there before is there still.
+/// On I/O errors; the previous contents are kept.
 pub(crate) fn write_atomically(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temp_path = path.with_extension("new");
     let write = || {

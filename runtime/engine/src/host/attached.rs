@@ -1,7 +1,7 @@
-//! The live streams of a process, as its keeper hands them out.
+//! A process's live stdio streams, provided by the keeper.
 //!
-//! A process waits for whoever reads its output. A keeper of an earlier release cuts off a reader that takes nothing for ten
-//! seconds: what such a reader does not take yet is gathered here instead.
+//! A slow reader normally blocks the process. Keepers of older releases instead disconnect a reader that
+//! stalls for ten seconds, so their output is buffered here.
 
 use std::io;
 use std::pin::pin;
@@ -13,17 +13,17 @@ use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 
-/// Room for what is read at a time, in bytes: a frame of the longest that keepers write.
+/// Read buffer size: the largest frame that a keeper writes.
 const READ_BUFFER_BYTES: usize = 64 * 1024 + 8;
 
-/// How often output is gathered for a slow reader of an earlier keeper, which has to see it go within ten seconds.
+/// How often to drain an older keeper's socket for a slow reader; must be under its ten-second timeout.
 const DRAIN_INTERVAL: Duration = Duration::from_secs(3);
 
-/// The most that is gathered in one turn, in bytes: all that the socket holds.
+/// Bytes drained per interval: a full socket buffer.
 const MAX_DRAIN_BYTES: usize = 256 * 1024;
 
-/// The most that is gathered for one reader, in bytes: a pause of about a quarter of an hour. A longer one costs it the rest,
-/// and it gets an error behind what is there.
+/// Buffer limit per reader, enough for a stall of about 15 minutes. Beyond it output is lost, and the reader
+/// gets an error after the buffered data.
 const MAX_BUFFERED_BYTES: usize = 64 * 1024 * 1024;
 
 /// A connection to the input and output of a process.
@@ -37,18 +37,18 @@ pub struct Attached {
 #[derive(Debug)]
 pub struct AttachedOutput {
     stream: OwnedReadHalf,
-    /// How often it is gathered; never where the process waits.
+    /// How often to drain the socket; `None` if the keeper applies backpressure.
     drain_interval: Option<Duration>,
     buffered: BytesMut,
-    /// There was no room for more, so the keeper may have cut it off.
+    /// The buffer limit was reached, so the keeper may have disconnected.
     is_full: bool,
 }
 
 impl Attached {
-    /// To be called in a runtime.
+    /// Must be called within a Tokio runtime.
     ///
     /// # Errors
-    /// When the runtime cannot have the socket.
+    /// If the socket cannot be registered with the runtime.
     pub fn new(attached: AttachedSocket) -> io::Result<Self> {
         let stream = std::os::unix::net::UnixStream::from(attached.socket);
         stream.set_nonblocking(true)?;
@@ -58,7 +58,7 @@ impl Attached {
         })
     }
 
-    /// Both directions. The process's input ends when the second is shut down or dropped.
+    /// Splits into output and input. Shutting down or dropping the input closes the process's stdin.
     #[must_use]
     pub fn into_split(self) -> (AttachedOutput, OwnedWriteHalf) {
         let (stream, input) = self.stream.into_split();
@@ -73,11 +73,10 @@ impl Attached {
 }
 
 impl AttachedOutput {
-    /// Appends what comes next, and returns its length: 0 when the process has ended and all was read. Nothing is lost when
-    /// this is dropped before it is done.
+    /// Appends the next output and returns its length, or 0 at EOF. Cancel-safe.
     ///
     /// # Errors
-    /// When the rest is lost.
+    /// If the remaining output was lost.
     pub async fn read(&mut self, buffer: &mut BytesMut) -> io::Result<usize> {
         if !self.buffered.is_empty() {
             let count = self.buffered.len();
@@ -93,7 +92,7 @@ impl AttachedOutput {
         }
     }
 
-    /// Waits while a piece of the output is delivered. It may take as long as it wants.
+    /// Awaits `delivery` without a timeout, buffering further output if the keeper requires it.
     pub async fn buffer_while<T>(&mut self, delivery: impl Future<Output = T>) -> T {
         let Some(drain_interval) = self.drain_interval else {
             return delivery.await;
@@ -115,7 +114,7 @@ impl AttachedOutput {
         let end = self.buffered.len() + MAX_DRAIN_BYTES;
         while self.buffered.len() < end {
             self.buffered.reserve(READ_BUFFER_BYTES);
-            // An end or a failure is seen again by the next who reads.
+            // The next `read` will see the EOF or error again.
             if !matches!(self.stream.try_read_buf(&mut self.buffered), Ok(1..)) {
                 return;
             }
@@ -175,7 +174,7 @@ mod tests {
                 fill(&keeper)
             };
             let more = output.buffer_while(taken).await;
-            assert!(more > 0, "nothing was taken");
+            assert!(more > 0, "nothing was drained");
             written += more;
         }
         let end = async {
@@ -202,7 +201,7 @@ mod tests {
         let written = fill(&keeper);
         let pause = timeout(3 * SHORT_INTERVAL, pending::<()>());
         assert!(output.buffer_while(pause).await.is_err());
-        assert_eq!(fill(&keeper), 0, "output was gathered without a need");
+        assert_eq!(fill(&keeper), 0, "output was buffered unnecessarily");
         drop(keeper);
         assert_eq!(read_all(&mut output).await.unwrap(), written);
     }

@@ -1,11 +1,11 @@
-//! What arrives in pieces, for calls that read it.
+//! Adapts a channel of byte chunks to `Read`.
 
 use std::io::{self, Read};
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-/// Reads pieces as they come, from a thread that may block. They end with their sender.
+/// A blocking reader over a channel of chunks. Reaches EOF when the sender is dropped.
 #[derive(Debug)]
 pub struct ChunkReader {
     receiver: mpsc::Receiver<io::Result<Bytes>>,
@@ -13,7 +13,7 @@ pub struct ChunkReader {
 }
 
 impl ChunkReader {
-    /// A reader of these.
+    /// Wraps the receiver.
     #[must_use]
     pub fn new(receiver: mpsc::Receiver<io::Result<Bytes>>) -> Self {
         Self {

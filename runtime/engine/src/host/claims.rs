@@ -1,4 +1,4 @@
-//! What is one engine's at a time: its directories, and what it has on the host.
+//! Ensures that only one engine at a time uses its directories and host resources.
 
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder};
@@ -15,20 +15,19 @@ use crate::host::locks::{DirectoryLock, is_locked, lock_unpoisoned};
 use crate::model::error::EngineError;
 use crate::model::host_resources::{HostResources, OtherEngine};
 
-/// The data directory that the running containers belong to, by its path.
+/// File with the path of the data directory that owns the running containers.
 const OWNER_FILE: &str = "owner";
 
-/// What the engine has on the host, for others to read.
+/// File that lists this engine's host resources, for other engines to check.
 const RESOURCES_FILE: &str = "engine.json";
 
-/// How long a keeper without containers may take to follow its engine.
+/// How long an idle keeper may take to exit after its engine.
 const KEEPER_EXIT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How often it is looked at whether it has gone.
 const KEEPER_EXIT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The directory of the keeper that holds the containers of these data, which is not the one that is asked for when the last
-/// engine had another run directory.
+/// The directory of the keeper that serves this data directory. It differs from the requested one if the
+/// previous engine used another run directory.
 pub(crate) fn keeper_dir(requested: PathBuf, data_dir: &Path, keepers: &[RunningKeeper]) -> PathBuf {
     if keepers.iter().any(|keeper| keeper.directory() == requested) {
         return requested;
@@ -47,17 +46,17 @@ pub(crate) fn keeper_dir(requested: PathBuf, data_dir: &Path, keepers: &[Running
     match keepers.iter().find(is_ours) {
         Some(keeper) => {
             let directory = keeper.directory().to_owned();
-            tracing::warn!(asked = %requested.display(), found = %directory.display(), "the containers that run are held from another run directory: going on with that until the last of them has ended");
+            tracing::warn!(asked = %requested.display(), found = %directory.display(), "running containers belong to another run directory; using it until they have all exited");
             directory
         }
         None => requested,
     }
 }
 
-/// Refuses what another engine has.
+/// Checks for conflicts with the host resources of other engines.
 ///
 /// # Errors
-/// The first such thing, with the other engine.
+/// The first conflicting resource and the engine that holds it.
 pub(crate) fn check(
     own: &HostResources,
     keeper_dir: &Path,
@@ -89,7 +88,7 @@ pub(crate) fn check(
     Ok(())
 }
 
-/// Whether a keeper goes, as those do that hold nothing when their engine has ended.
+/// Waits briefly for a keeper to exit, as an idle one does after its engine. Returns whether it did.
 fn wait_for_keeper_exit(keeper: &RunningKeeper) -> bool {
     let deadline = Instant::now() + KEEPER_EXIT_TIMEOUT;
     while keeper.is_alive() {
@@ -106,7 +105,7 @@ fn is_same_file(one: &Path, other: &Path) -> bool {
     matches!((file_id(one), file_id(other)), (Ok(one), Ok(other)) if one == other)
 }
 
-/// What an engine has; of one of an earlier build only its group and its directory are known.
+/// Another engine's host resources. For older builds only the cgroup parent and data directory are known.
 fn resources_of(keeper: &RunningKeeper, directory: &Path) -> HostResources {
     let written = fs::read(directory.join(RESOURCES_FILE)).ok();
     if let Some(resources) = written.and_then(|bytes| serde_json::from_slice(&bytes).ok()) {
@@ -120,21 +119,21 @@ fn resources_of(keeper: &RunningKeeper, directory: &Path) -> HostResources {
     }
 }
 
-/// Held as long as the engine lives.
+/// Directory locks held for the engine's lifetime.
 #[derive(Debug)]
 pub(crate) struct Claims {
     data: DirectoryLock,
     run_dir: PathBuf,
     keeper: DirectoryLock,
-    /// What stands in the keeper's directory, by the names of its files.
+    /// Names and contents of the files written to the keeper's directory.
     written: Mutex<Vec<(&'static str, Vec<u8>)>>,
 }
 
 impl Claims {
-    /// Takes the keeper's directory, too, which is made if it is not there.
+    /// Locks the keeper's directory, creating it if needed.
     ///
     /// # Errors
-    /// When another engine has it.
+    /// If another engine holds the lock.
     pub(crate) fn take(data: DirectoryLock, run_dir: &Path, keeper_dir: &Path) -> Result<Self, EngineError> {
         create_run_directories(run_dir, keeper_dir)?;
         Ok(Self {
@@ -145,10 +144,10 @@ impl Claims {
         })
     }
 
-    /// Writes down what this engine has. The containers that run are its own from now on.
+    /// Records this engine's host resources and takes ownership of the running containers.
     ///
     /// # Errors
-    /// As [`check_ownership`], and when the disk refuses.
+    /// As [`check_ownership`], and on I/O errors.
     pub(crate) fn write(
         &self,
         data_dir: &Path,
@@ -176,10 +175,10 @@ impl Claims {
         Ok(())
     }
 
-    /// Makes what somebody has deleted of the directories anew. Says whether something was missing.
+    /// Recreates deleted directories and files. Returns whether any were missing.
     ///
     /// # Errors
-    /// When another engine was quicker, or the disk refuses.
+    /// If another engine took the lock first, or on I/O errors.
     pub(crate) fn renew(&self) -> Result<bool, EngineError> {
         create_run_directories(&self.run_dir, self.keeper.directory())?;
         let is_new = self.keeper.renew()?;
@@ -190,7 +189,8 @@ impl Claims {
     }
 }
 
-/// The socket of the API may be in the run directory, too, and its group has to reach it; what the keeper has is for root alone.
+/// The run directory may contain the API socket, which its group must be able to reach. The keeper's
+/// directory is root-only.
 fn create_run_directories(run_dir: &Path, keeper_dir: &Path) -> Result<(), EngineError> {
     create_directory(run_dir, 0o755)?;
     if let Some(parent) = keeper_dir.parent() {
@@ -199,7 +199,7 @@ fn create_run_directories(run_dir: &Path, keeper_dir: &Path) -> Result<(), Engin
     create_directory(keeper_dir, 0o700)
 }
 
-/// Makes a directory with all above it, unless it is there.
+/// Like `mkdir -p`, with a mode.
 pub(crate) fn create_directory(path: &Path, mode: u32) -> Result<(), EngineError> {
     DirBuilder::new()
         .recursive(true)
@@ -207,15 +207,16 @@ pub(crate) fn create_directory(path: &Path, mode: u32) -> Result<(), EngineError
         .create(path)
         .map_err(|source| EngineError::Path {
             path: path.to_owned(),
-            action: "making the directory",
+            action: "creating the directory",
             source,
         })
 }
 
-/// Whoever starts an engine with other data, or with other users, does not want the containers that run to be killed as nobody's.
+/// Prevents an engine started with another data directory or user mapping from killing the running containers
+/// as strays.
 ///
 /// # Errors
-/// The first container that runs and belongs to another data directory.
+/// The first running container that belongs to another data directory.
 fn check_ownership(
     data_dir: &Path,
     keeper_dir: &Path,

@@ -1,4 +1,5 @@
-//! The directories of containers. One that is removed goes out of sight first: nobody waits for its files to go.
+//! Container directories. Removal first renames a directory to a hidden name, so that its files can be
+//! deleted in the background.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,69 +10,68 @@ use std::time::Duration;
 use crate::model::container::Container;
 use crate::model::networks::Network;
 
-/// How often what the disk refuses is tried again: a mount that is just going away keeps a directory busy.
+/// Attempts for a file operation: an unmount in progress keeps a directory busy.
 const MAX_ATTEMPTS: u32 = 20;
 
-/// The pause between two tries.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// The copy of a container's record, in its directory.
+/// Backup of a container's record, in its directory.
 const RECORD_BACKUP_FILE: &str = "record";
 
-/// No id begins with it.
+/// No container ID starts with this character.
 const HIDDEN_PREFIX: char = '.';
 
-/// Files of a container, by their place in its directory.
+/// Host paths of a container's files.
 #[derive(Debug, Clone)]
 pub struct Paths {
-    /// What it wrote.
+    /// The log file.
     pub log: String,
-    /// Its `/etc/hosts`.
+    /// The container's `/etc/hosts`.
     pub hosts: String,
-    /// Its `/etc/hostname`.
+    /// The container's `/etc/hostname`.
     pub hostname: String,
-    /// Its `/etc/resolv.conf`.
+    /// The container's `/etc/resolv.conf`.
     pub resolv_conf: String,
-    /// What it has changed of its image.
+    /// The overlayfs upper directory (writable layer).
     pub upper: String,
-    /// What overlayfs needs beside that.
+    /// The overlayfs work directory.
     pub work: String,
 }
 
-/// All directories of containers. Calls may block on the disk.
+/// Manages the container directories. Calls may block on disk I/O.
 #[derive(Debug)]
 pub(crate) struct Directories {
     root: PathBuf,
 }
 
 impl Directories {
-    /// Those in a directory that is there.
+    /// `root` must already exist.
     pub(crate) fn new(root: PathBuf) -> Self {
         Self { root }
     }
 
-    /// That of a container, made or not.
+    /// Path of a container's directory, which may not exist.
     pub(crate) fn path_of(&self, id: &str) -> PathBuf {
         self.root.join(id)
     }
 
-    /// Takes a directory out of sight. It stays there until it is erased, as a sign to the next engine that the container
-    /// is to go.
+    /// Renames a directory to its hidden name. Until erased, it is a tombstone that tells the next engine to
+    /// finish the removal.
     ///
     /// # Errors
-    /// When the disk refuses.
+    /// On I/O errors.
     pub(crate) fn hide(&self, id: &str) -> io::Result<()> {
         with_retries(|| match fs::rename(self.path_of(id), self.hidden(id)) {
-            // A container that was never started has none.
+            // A container that never started has no directory.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             result => result,
         })
     }
 
-    /// Durably gives what is out of sight of an id a name that is no id, so that a new container can have that id. Returns the name.
+    /// Durably renames an ID's hidden directory, so that a new container can reuse the ID. Returns the new name.
     ///
     /// # Errors
-    /// When the disk refuses.
+    /// On I/O errors.
     pub(crate) fn free_id(&self, id: &str) -> io::Result<Option<String>> {
         let name = format!("{id}-{}", super::random::new_id());
         match fs::rename(self.hidden(id), self.hidden(&name)) {
@@ -82,10 +82,10 @@ impl Directories {
         Ok(Some(name))
     }
 
-    /// Erases what is out of sight of a container, however much that is. The sign stays if `keep_sign` is set.
+    /// Deletes a hidden directory recursively. With `keep_tombstone`, only empties it.
     ///
     /// # Errors
-    /// When the disk refuses.
+    /// On I/O errors.
     pub(crate) fn erase(&self, id: &str, keep_tombstone: bool) -> io::Result<()> {
         let hidden = self.hidden(id);
         with_retries(|| {
@@ -97,13 +97,13 @@ impl Directories {
         })
     }
 
-    /// The containers whose directories are out of sight and not yet erased.
+    /// IDs of containers whose directories are hidden and not yet deleted.
     pub(crate) fn hidden_ids(&self) -> BTreeSet<String> {
         let hidden = |name: String| Some(name.strip_prefix(HIDDEN_PREFIX)?.to_owned());
         self.names().into_iter().filter_map(hidden).collect()
     }
 
-    /// The containers that have directories.
+    /// IDs of containers that have a regular directory.
     pub(crate) fn visible_ids(&self) -> BTreeSet<String> {
         let mut names = self.names();
         names.retain(|name| !name.starts_with(HIDDEN_PREFIX));
@@ -111,19 +111,17 @@ impl Directories {
     }
 
     fn names(&self) -> BTreeSet<String> {
-        let entries = fs::read_dir(&self.root).inspect_err(
-            |error| tracing::error!(%error, "the directories of containers cannot be looked for"),
-        );
+        let entries = fs::read_dir(&self.root)
+            .inspect_err(|error| tracing::error!(%error, "cannot list container directories"));
         let entries = entries.into_iter().flatten().flatten();
         let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
         names.collect()
     }
 
-    /// Keeps a copy of a container's record and of its networks beside its files, for an engine that has lost the records.
-    /// Nobody waits for the disk.
+    /// Backs up a container's record and networks in its directory, in case the database is lost. Does not fsync.
     ///
     /// # Errors
-    /// When the disk refuses.
+    /// On I/O errors.
     pub(crate) fn write_record_backup(&self, container: &Container, networks: &[Network]) -> io::Result<()> {
         let path = self.path_of(&container.id).join(RECORD_BACKUP_FILE);
         let temp_path = path.with_extension("new");
@@ -131,7 +129,7 @@ impl Directories {
         fs::rename(temp_path, path)
     }
 
-    /// The copy of a container's record, and its networks; none where there is none that can be read.
+    /// Reads the backup of a container's record and networks; `None` if it is missing or invalid.
     pub(crate) fn record_backup(&self, id: &str) -> Option<(Container, Vec<Network>)> {
         let bytes = fs::read(self.path_of(id).join(RECORD_BACKUP_FILE)).ok()?;
         let copy: (Container, Vec<Network>) = serde_json::from_slice(&bytes).ok()?;
@@ -177,7 +175,7 @@ mod tests {
         directories.erase("never", true).expect("nothing to do");
         directories.erase("never", false).expect("nothing to do");
         let file = directories.path_of("one").join("upper/file");
-        fs::create_dir_all(file.parent().expect("a folder")).expect("made");
+        fs::create_dir_all(file.parent().expect("a parent directory")).expect("created");
         fs::write(&file, "12345").expect("written");
         assert!(hidden().is_empty());
         directories.hide("one").expect("hidden");
@@ -201,12 +199,12 @@ mod tests {
         let temp_dir = tempfile::tempdir().expect("a directory");
         let directories = Directories::new(temp_dir.path().to_owned());
         assert_eq!(directories.free_id("one").expect("nothing to do"), None);
-        fs::create_dir_all(directories.path_of("one").join("upper")).expect("made");
+        fs::create_dir_all(directories.path_of("one").join("upper")).expect("created");
         directories.hide("one").expect("hidden");
         let name = directories.free_id("one").expect("renamed").expect("a name");
         assert_eq!(directories.hidden_ids(), [name.clone()].into());
         assert_ne!(name, "one");
-        fs::create_dir_all(directories.path_of("one").join("upper")).expect("made");
+        fs::create_dir_all(directories.path_of("one").join("upper")).expect("created");
         directories.hide("one").expect("hidden again");
         directories.erase(&name, false).expect("erased");
         assert_eq!(directories.hidden_ids(), ["one".to_owned()].into());

@@ -1,5 +1,5 @@
-//! The resolvers of containers. Those of user networks ask at 127.0.0.11, on sockets in their own network that the engine
-//! holds; those of the engine's own network ask a neighbour on its bridge, so that their start costs nothing.
+//! Embedded DNS. Containers on user-defined networks query 127.0.0.11, on sockets that the engine holds in
+//! their namespace. Containers on the default bridge share one resolver there, which adds no start-up cost.
 
 mod addresses;
 mod resolve;
@@ -22,7 +22,8 @@ use round_robin::RoundRobin;
 use serve::{DnsClient, Resolver};
 pub(crate) use table::{ContainerEndpoints, DnsView, Entry, NameTable};
 
-/// All resolvers of an engine: one for each running container that is in a user network, and one for all others.
+/// The engine's DNS resolvers: one per running container on a user-defined network, and a shared one for the
+/// default bridge.
 #[derive(Debug)]
 pub(crate) struct Resolvers {
     runtime: Runtime,
@@ -50,16 +51,16 @@ impl Resolvers {
     }
 
     fn running(&self) -> MutexGuard<'_, BTreeMap<String, AbortHandle>> {
-        // The map is changed by whole entries only.
+        // Poisoning is harmless: entries are only inserted or removed whole.
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// All resolvers answer by the changed table from here on.
+    /// Updates the name table used by all resolvers.
     pub(crate) fn update(&self, change: impl FnOnce(&mut NameTable)) {
         self.table.send_modify(change);
     }
 
-    /// Who has which address, by the same table.
+    /// A live view of container addresses, backed by the name table.
     pub(crate) fn container_addresses(&self) -> ContainerAddresses {
         ContainerAddresses(self.table.subscribe())
     }
@@ -75,7 +76,7 @@ impl Resolvers {
         self.runtime.spawn(serve::serve(resolver, sockets)).abort_handle()
     }
 
-    /// Begins to answer a container; what is nobody's name here is asked of its servers, or of the host's.
+    /// Starts a container's resolver. Unknown names are forwarded to its DNS servers or the host's.
     pub(crate) fn serve(&self, container: &str, sockets: DnsSockets) {
         let handle = self.spawn_resolver(DnsClient::Container(container.into()), sockets);
         if let Some(previous) = self.running().insert(container.to_owned(), handle) {
@@ -83,18 +84,18 @@ impl Resolvers {
         }
     }
 
-    /// Notes where containers of the engine's own network are answered, if they are.
+    /// Records the address of the default bridge's resolver.
     pub(crate) fn set_bridge_resolver_address(&self, address: IpAddr) {
-        // It is the same for the life of an engine.
+        // The address never changes while the engine runs.
         let _ = self.bridge_resolver_address.set(address);
     }
 
-    /// Where containers of the engine's own network are answered by an engine that has names for them.
+    /// The address reserved for the default bridge's resolver, whether or not it is running.
     pub(crate) fn bridge_resolver_address(&self) -> Option<IpAddr> {
         self.bridge_resolver_address.get().copied()
     }
 
-    /// Begins to answer the containers of the engine's own network.
+    /// Starts the default bridge's resolver.
     pub(crate) fn serve_default_bridge(&self, sockets: DnsSockets) {
         let handle = self.spawn_resolver(DnsClient::Neighbours, sockets);
         if let Err(handle) = self.bridge_resolver.set(handle) {
@@ -102,30 +103,30 @@ impl Resolvers {
         }
     }
 
-    /// Whom containers of the engine's own network ask; none where they ask the host's servers.
+    /// The address of the default bridge's resolver if it is running; otherwise containers use the host's servers.
     pub(crate) fn bridge_resolver(&self) -> Option<IpAddr> {
         self.bridge_resolver_address()
             .filter(|_| self.bridge_resolver.get().is_some())
     }
 
-    /// Whether there are names that only the engine's resolvers answer.
+    /// Whether the engine serves DNS names for services.
     pub(crate) fn has_service_names(&self) -> bool {
         self.names.is_some()
     }
 
-    /// Whether a container is answered.
+    /// Whether a container has a running resolver.
     pub(crate) fn serves(&self, container: &str) -> bool {
         self.running().contains_key(container)
     }
 
-    /// Answers a container no more. Its network is gone only when its sockets are.
+    /// Stops a container's resolver, whose sockets would keep its network namespace alive.
     pub(crate) fn stop(&self, container: &str) {
         if let Some(handle) = self.running().remove(container) {
             handle.abort();
         }
     }
 
-    /// Answers the containers of the engine's own network no more.
+    /// Stops the default bridge's resolver.
     pub(crate) fn stop_bridge_resolver(&self) {
         if let Some(handle) = self.bridge_resolver.get() {
             handle.abort();

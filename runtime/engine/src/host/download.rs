@@ -1,5 +1,5 @@
-//! A blob on its way to the disk, read while it still grows: what is slow, the network or the disk, holds up nothing else,
-//! and what a broken download has left is a beginning.
+//! A blob download that can be read while it is being written, so that network and disk do not stall each
+//! other. An interrupted download can be resumed.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -11,7 +11,7 @@ use berth_images::{SPACE_CHECK_INTERVAL_BYTES, check_free_space};
 use bytes::Bytes;
 use tokio::sync::mpsc::Receiver;
 
-/// How far a download is.
+/// Progress of a download.
 #[derive(Debug, Default)]
 struct State {
     length: u64,
@@ -26,16 +26,16 @@ struct Shared {
 
 impl Shared {
     fn state(&self) -> MutexGuard<'_, State> {
-        // Two values that are set one by one.
+        // Poisoning is harmless: the two fields are set independently.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// A file that is written. Dropped before its end, it is not whole for those who read it.
+/// A download in progress. If it is dropped unfinished, readers get an error.
 #[derive(Debug)]
 pub(crate) struct Download(Arc<Shared>);
 
-/// Reads a file that is being written, to its end.
+/// Reads a download, blocking for more data until it is complete.
 #[derive(Debug)]
 pub(crate) struct DownloadReader {
     shared: Arc<Shared>,
@@ -43,7 +43,7 @@ pub(crate) struct DownloadReader {
     offset: u64,
 }
 
-/// Writes what arrives.
+/// Appends received data to the file.
 #[derive(Debug)]
 pub(crate) struct DownloadWriter {
     shared: Arc<Shared>,
@@ -51,10 +51,10 @@ pub(crate) struct DownloadWriter {
 }
 
 impl Download {
-    /// Opens the file of a download, whose bytes so far stay if there are no more than there should be. Waits for whoever
-    /// still writes there. Returns how many there are.
+    /// Opens and locks the download file, waiting for any other writer. Existing data is kept unless it
+    /// exceeds `size`. Also returns the resume offset.
     pub(crate) fn open(path: &Path, size: u64) -> io::Result<(Self, DownloadReader, DownloadWriter, u64)> {
-        /// Nobody but the daemon.
+        /// Owner-only.
         const MODE: u32 = 0o600;
         let file = OpenOptions::new()
             .append(true)
@@ -81,7 +81,7 @@ impl Download {
         Ok((Self(shared), reader, writer, length))
     }
 
-    /// There is no more to come.
+    /// Marks the download as complete or failed.
     pub(crate) fn finish(&self, result: Result<(), String>) {
         self.0.state().result.get_or_insert(result);
         self.0.changed.notify_all();
@@ -90,12 +90,12 @@ impl Download {
 
 impl Drop for Download {
     fn drop(&mut self) {
-        self.finish(Err("the download was given up".to_owned()));
+        self.finish(Err("the download was aborted".to_owned()));
     }
 }
 
 impl DownloadWriter {
-    /// Writes all pieces, and tells how many bytes there are.
+    /// Writes all chunks, reporting the total length to `progress`.
     pub(crate) fn write(mut self, mut chunks: Receiver<Bytes>, progress: impl Fn(u64)) -> io::Result<()> {
         let mut unchecked = SPACE_CHECK_INTERVAL_BYTES;
         while let Some(chunk) = chunks.blocking_recv() {
@@ -179,6 +179,6 @@ mod tests {
         assert_eq!(length, 0);
         drop((download, writer));
         let error = reader.read_to_end(&mut Vec::new()).unwrap_err();
-        assert_eq!(error.to_string(), "the download was given up");
+        assert_eq!(error.to_string(), "the download was aborted");
     }
 }

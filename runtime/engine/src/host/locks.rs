@@ -1,4 +1,4 @@
-//! Locks between engines: on directories, and on the moment of their start.
+//! Locks between engines on one host: directory locks and the startup lock.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -13,19 +13,19 @@ use rustix::io::Errno;
 
 use crate::model::error::EngineError;
 
-/// Where the directory that is locked is locked. The file has the number of the engine's process.
+/// Name of a directory's lock file, which contains the engine's PID.
 const LOCK_FILE: &str = "lock";
 
-/// What stands for the host's network: engines that start there lock it one after the other.
+/// Engines lock their network namespace file to serialize startup.
 const NETNS_PATH: &str = "/proc/self/ns/net";
 
-/// Longest wait for another engine that starts. After that both go on: each sees what the other has made.
+/// How long to wait for another starting engine. Then both proceed, each seeing the resources that the other
+/// has created.
 const STARTUP_LOCK_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How often it is looked at whether the other one is done.
 const STARTUP_LOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A directory that no other engine has.
+/// An exclusive lock on a directory.
 #[derive(Debug)]
 pub(crate) struct DirectoryLock {
     directory: PathBuf,
@@ -34,7 +34,7 @@ pub(crate) struct DirectoryLock {
 
 impl DirectoryLock {
     /// # Errors
-    /// When another engine has it.
+    /// If another engine holds the lock.
     pub(crate) fn take(directory: &Path) -> Result<Self, EngineError> {
         Ok(Self {
             directory: directory.to_owned(),
@@ -46,7 +46,7 @@ impl DirectoryLock {
         &self.directory
     }
 
-    /// Locks the directory again if somebody has deleted its lock. Says whether it was so.
+    /// Retakes the lock if the lock file was deleted, and returns whether it was.
     pub(crate) fn renew(&self) -> Result<bool, EngineError> {
         let mut file = lock_unpoisoned(&self.file);
         let path = self.directory.join(LOCK_FILE);
@@ -63,7 +63,7 @@ impl DirectoryLock {
 }
 
 pub(crate) fn lock_unpoisoned<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // What is in there is replaced as a whole.
+    // Poisoning is harmless: the value is only replaced whole.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -85,7 +85,7 @@ fn lock(directory: &Path) -> Result<File, EngineError> {
         Ok(()) => {}
         Err(Errno::WOULDBLOCK) => {
             let mut process = String::new();
-            // One of an earlier build says nothing.
+            // Older builds do not write their PID.
             drop(file.read_to_string(&mut process));
             return Err(EngineError::DirectoryInUse {
                 directory: directory.to_owned(),
@@ -94,7 +94,7 @@ fn lock(directory: &Path) -> Result<File, EngineError> {
         }
         Err(error) => return Err(failed(error.into())),
     }
-    // On a full disk the lock counts all the same.
+    // The lock is valid even if a full disk prevents writing the PID.
     drop(
         file.set_len(0)
             .and_then(|()| writeln!(file, "{}", std::process::id())),
@@ -102,7 +102,7 @@ fn lock(directory: &Path) -> Result<File, EngineError> {
     Ok(file)
 }
 
-/// The turn of an engine that starts: as long as it is held, no other one looks what is free in this network.
+/// Serializes engine startup within a network namespace, so that two engines do not claim the same free resources.
 #[derive(Debug)]
 pub(crate) struct StartupLock(File);
 
@@ -120,7 +120,7 @@ impl StartupLock {
                 return Err(failed(error.into()));
             }
             if Instant::now() > deadline {
-                tracing::warn!("another engine of this host has been starting for long: going on beside it");
+                tracing::warn!("timed out waiting for another engine on this host to start; continuing");
                 break;
             }
             thread::sleep(STARTUP_LOCK_POLL_INTERVAL);
@@ -131,12 +131,13 @@ impl StartupLock {
 
 impl Drop for StartupLock {
     fn drop(&mut self) {
-        // A process that is being made has the file open for a moment, too.
+        // Unlock explicitly: a forked child may briefly share the descriptor.
         let _ = flock(&self.0, FlockOperation::Unlock);
     }
 }
 
-/// Whether an engine lives that has this directory. Nobody takes it in the same moment: that is the turn of the caller.
+/// Whether a live engine holds this directory. The caller holds the startup lock, so no engine can take it
+/// concurrently.
 pub(crate) fn is_locked(directory: &Path) -> bool {
     let file = File::open(directory.join(LOCK_FILE));
     file.is_ok_and(|file| flock(&file, FlockOperation::NonBlockingLockShared) == Err(Errno::WOULDBLOCK))
@@ -171,7 +172,7 @@ mod tests {
         fs::remove_file(temp_dir.path().join(LOCK_FILE)).unwrap();
         assert!(lock.renew().unwrap());
         assert!(is_locked(temp_dir.path()) && !lock.renew().unwrap());
-        // Somebody else was quicker.
+        // Another engine takes the lock first.
         fs::remove_file(temp_dir.path().join(LOCK_FILE)).unwrap();
         let other = DirectoryLock::take(temp_dir.path()).unwrap();
         assert!(matches!(lock.renew(), Err(EngineError::DirectoryInUse { .. })));

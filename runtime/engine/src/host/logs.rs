@@ -1,4 +1,4 @@
-//! Reads json-file logs: the tail, a span of time, and what is still being written.
+//! Reads json-file logs, with tail, since/until and follow.
 
 mod attributes;
 mod disk_budget;
@@ -23,35 +23,35 @@ pub(crate) use forward::forward_log;
 pub(crate) use target::LogTarget;
 use watcher::LogWatcher;
 
-/// How much of the file is read at a time.
+/// Bytes per read.
 const READ_SIZE: usize = 64 * 1024;
 
-/// The longest record that is believed: a keeper cuts lines at 16 KiB, escapes make at most six bytes of one.
+/// Record size limit. The keeper splits lines at 16 KiB, and JSON escaping expands a byte to at most six.
 const MAX_RECORD_BYTES: usize = 1024 * 1024;
 
-/// Output waiting for a slow reader, in batches of about [`READ_SIZE`]; then reading the file waits too.
+/// Batches of about [`READ_SIZE`] queued for a slow client before reading pauses.
 const MAX_QUEUED_BATCHES: usize = 4;
 
-/// What a client wants to see of a log.
+/// Options of a logs request.
 #[derive(Debug, Clone)]
 pub struct LogOptions {
     /// Standard output.
     pub stdout: bool,
     /// Standard error.
     pub stderr: bool,
-    /// Not earlier than this.
+    /// Skip records before this time.
     pub since: Option<i64>,
-    /// Not later than this.
+    /// Stop at records after this time.
     pub until: Option<i64>,
-    /// Only so many records from the end.
+    /// Only the last N records.
     pub tail: Option<u64>,
-    /// The time before each line.
+    /// Prefix each line with its timestamp.
     pub timestamps: bool,
-    /// What is told of the container before each line.
+    /// Container attributes to prefix to each line (`--details`).
     pub details: Option<String>,
-    /// Also what is still to come.
+    /// Keep streaming new output.
     pub follow: bool,
-    /// No frames: the container has a terminal.
+    /// No stream multiplexing, because the container has a TTY.
     pub raw: bool,
 }
 
@@ -75,11 +75,11 @@ struct Record<'a> {
     time: std::borrow::Cow<'a, str>,
 }
 
-/// A piece of output.
+/// A batch of encoded log output.
 #[derive(Debug)]
 struct Batch {
     frames: Bytes,
-    /// Where its first line stands; none for what is no part of the log.
+    /// Position of the batch's first line; `None` for a synthetic notice.
     position: Option<LogPosition>,
 }
 
@@ -89,7 +89,7 @@ impl From<Batch> for Bytes {
     }
 }
 
-/// Starts reading; the receiver gives batches of frames and ends when there is no more to come.
+/// Starts reading a log. The channel yields batches of frames and closes at the end.
 pub(crate) fn read(
     path: PathBuf,
     options: LogOptions,
@@ -107,7 +107,7 @@ fn read_from<T: From<Batch> + Send + 'static>(
     let (sender, receiver) = mpsc::channel(MAX_QUEUED_BATCHES);
     tokio::spawn(async move {
         if let Err(error) = pump(start, path, options, run, &sender).await {
-            // A reader that has gone away needs no error.
+            // The client may have disconnected.
             let _ = sender.send(Err(error)).await;
         }
     });
@@ -127,7 +127,7 @@ async fn pump<T: From<Batch>>(
         return Ok(());
     };
     loop {
-        // Looked at before reading: the log is complete when the container is reported to have ended.
+        // Check before reading: once the exit is reported, the log is complete.
         let exited = !run.borrow_and_update().running;
         loop {
             let (returned, batch) = blocking(move || {
@@ -157,7 +157,8 @@ async fn pump<T: From<Batch>>(
     }
 }
 
-/// Waits until the client takes more; none when it has gone. The files in which the log goes on meanwhile are kept for it.
+/// Waits for channel capacity; `None` if the client disconnected. Opens files rotated in the meantime, so
+/// that they are not lost.
 async fn wait_for_capacity<'a, T>(
     sender: &'a mpsc::Sender<io::Result<T>>,
     changes: Option<&LogWatcher>,
@@ -193,20 +194,20 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send
         .map_err(io::Error::other)?
 }
 
-/// Turns the records of a log's files into what the client sees, a batch at a time.
+/// Converts log records to client output in batches.
 #[derive(Debug)]
 struct LogReader {
     files: LogFiles,
     options: LogOptions,
-    /// Bytes read and not yet used: at most one unfinished record between batches.
+    /// Unparsed bytes: at most one partial record between batches.
     pending: Vec<u8>,
-    /// The record at hand is over the limit: skip to its end.
+    /// The current record exceeds the size limit and is being skipped.
     skipping: bool,
     past_until: bool,
 }
 
 impl LogReader {
-    /// Opens a log; none when nothing was ever logged.
+    /// Opens a log; `None` if nothing was ever logged.
     fn open(path: &Path, start: Start, options: LogOptions) -> io::Result<Option<Self>> {
         let files = LogFiles::open(path, start, options.follow)?;
         Ok(files.map(|files| Self {
@@ -218,7 +219,7 @@ impl LogReader {
         }))
     }
 
-    /// The next piece of output, possibly empty; none at the (present) end of the last file.
+    /// The next batch, possibly empty; `None` at the current end of the log.
     fn next_batch(&mut self) -> io::Result<Option<Batch>> {
         if self.past_until {
             return Ok(None);
@@ -232,7 +233,7 @@ impl LogReader {
                 self.pending.truncate(before);
                 return Ok(None);
             }
-            // Records are whole; what is left of one was cut by a crash.
+            // Records never span files, so a leftover fragment was truncated by a crash.
             ReadOutcome::NextFile(missing) => {
                 self.pending.clear();
                 self.skipping = false;
@@ -263,7 +264,7 @@ impl LogReader {
         }))
     }
 
-    /// Tells a reader that was overtaken how much it has missed, whichever outputs it wants.
+    /// A notice of how many lines were lost to rotation, sent whichever streams were selected.
     fn missing_lines_notice(&self, lines: u64) -> Batch {
         let mut out = Vec::new();
         if lines > 0 {
@@ -278,7 +279,7 @@ impl LogReader {
         }
     }
 
-    /// Appends one record. A line that is no record (cut by a crash) is left out.
+    /// Appends one record, skipping malformed lines (truncated by a crash).
     fn render(&mut self, line: &[u8], out: &mut Vec<u8>) {
         let Ok(record) = serde_json::from_slice::<Record<'_>>(line) else {
             return;

@@ -1,4 +1,4 @@
-//! What is mounted in a container that does not run: where the files of a mount come from.
+//! Resolves paths under a stopped container's mounts to their host sources.
 
 use std::path::{Path, PathBuf};
 
@@ -10,14 +10,14 @@ use crate::host::volumes::Volumes;
 use crate::model::container::Container;
 use crate::model::error::Failure;
 
-/// The mount that a path is in.
+/// The innermost mount that contains a path.
 pub(crate) fn containing_mount<'a>(container: &'a Container, path: &Path) -> Option<&'a UserMount> {
     let mounts = container.spec.mounts.iter();
     let holding = mounts.filter(|mount| path.starts_with(&mount.target));
     holding.max_by_key(|mount| mount.target.components().count())
 }
 
-/// What a mount shows while its container does not run, and the rest of a path below it.
+/// Opens a mount's source directory, and returns it with the path relative to it.
 pub(crate) fn open_mount_source(
     volumes: &Volumes,
     mount: &UserMount,
@@ -28,7 +28,7 @@ pub(crate) fn open_mount_source(
     let root = match &mount.source {
         MountSource::Host { path, .. } if path.is_dir() => Root::at(path)?,
         MountSource::Volume(volume) if volumes.data(&volume.name).is_dir() => {
-            // Open is enough: what is unmounted then stays there for whoever has it.
+            // An open descriptor stays usable after the volume is unmounted.
             let holder = new_id();
             volumes.acquire(&volume.name, &holder)?;
             let root = Root::at(&volumes.data(&volume.name));

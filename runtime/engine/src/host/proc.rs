@@ -1,11 +1,11 @@
-//! What `/proc` says of processes.
+//! Process information from `/proc`.
 
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
 use crate::model::processes::{Host, Process, TICKS_PER_SECOND, parse};
 
-/// One process, by its number; none when it has ended. May block.
+/// Reads a process by PID; `None` if it has exited. May block.
 pub(crate) fn read(pid: u32) -> Option<Process> {
     let text = |name: &str| std::fs::read(format!("/proc/{pid}/{name}")).ok();
     let stat = text("stat")?;
@@ -18,7 +18,7 @@ pub(crate) fn read(pid: u32) -> Option<Process> {
     )
 }
 
-/// How long a process has been there, whatever became of the wall clock meanwhile; none when it has ended. May block.
+/// A process's age, independent of wall clock changes; `None` if it has exited. May block.
 pub(crate) fn age(pid: u32) -> Option<Duration> {
     let uptime = std::fs::read_to_string("/proc/uptime").ok()?;
     let uptime = uptime.split_whitespace().next()?.parse().ok()?;
@@ -27,7 +27,7 @@ pub(crate) fn age(pid: u32) -> Option<Duration> {
     Duration::try_from_secs_f64(uptime).ok()?.checked_sub(started)
 }
 
-/// Whether two processes have one network. May block.
+/// Whether two processes share a network namespace. May block.
 pub(crate) fn share_network(one: i64, other: i64) -> bool {
     let network = |pid: i64| {
         let found = std::fs::metadata(format!("/proc/{pid}/ns/net")).ok()?;
@@ -36,7 +36,7 @@ pub(crate) fn share_network(one: i64, other: i64) -> bool {
     network(one).is_some_and(|found| network(other) == Some(found))
 }
 
-/// What is needed of the host to show processes. Names are the host's own, as with Docker.
+/// Host data needed to list processes. User names come from the host, as in Docker.
 pub(crate) async fn host(memory: u64, now: i64) -> Host {
     let text = |path: &'static str| async move { tokio::fs::read_to_string(path).await.unwrap_or_default() };
     Host::new(&text("/proc/stat").await, &text("/etc/passwd").await, memory, now)
@@ -54,7 +54,7 @@ mod tests {
         assert_eq!(age(u32::MAX), None);
         let own = i64::from(std::process::id());
         assert!(share_network(own, own) && !share_network(own, 0));
-        let first = age(1).expect("there is a first process");
+        let first = age(1).expect("PID 1 exists");
         assert!(
             age(std::process::id()).is_some_and(|own| own <= first),
             "{first:?}"

@@ -1,4 +1,4 @@
-//! Random bytes of the kernel, and ids made of them.
+//! Random bytes and IDs from `getrandom`.
 
 use crate::model::names::id_from;
 
@@ -14,7 +14,7 @@ pub(crate) fn random_bytes() -> [u8; 32] {
     bytes
 }
 
-/// An id that nothing else has.
+/// A new random ID.
 pub(crate) fn new_id() -> String {
     id_from(&random_bytes())
 }

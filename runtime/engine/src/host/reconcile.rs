@@ -1,4 +1,4 @@
-//! A look now and then at what the engine has on its host: whatever somebody has taken away is made anew.
+//! Periodically recreates the engine's host resources if they were removed externally.
 
 use std::io;
 use std::sync::{Arc, Weak};
@@ -11,10 +11,9 @@ use berth_wire::failure::chain;
 use crate::host::actions::Shared;
 use crate::host::claims::Claims;
 
-/// Between two looks.
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Looks on a thread of its own, as long as the engine is there.
+/// Spawns the reconcile thread, which runs until the engine is dropped.
 pub(crate) fn spawn(shared: &Arc<Shared>, claims: &Arc<Claims>) -> io::Result<()> {
     let (shared, claims) = (Arc::downgrade(shared), Arc::downgrade(claims));
     thread::Builder::new()
@@ -36,15 +35,15 @@ fn reconcile_loop(shared: &Weak<Shared>, claims: &Weak<Claims>) {
     }
 }
 
-/// What cannot be done is told once.
+/// Recreates deleted directories, logging a repeated error only once.
 fn renew(claims: &Claims, last_error: &mut String) {
     match claims.renew() {
-        Ok(true) => tracing::warn!("directories of the engine were deleted and are made again"),
+        Ok(true) => tracing::warn!("directories of the engine were deleted and have been recreated"),
         Ok(false) => last_error.clear(),
         Err(error) => {
             let error = chain(&error);
             if *last_error != error {
-                tracing::error!(error, "deleted directories of the engine cannot be made again");
+                tracing::error!(error, "deleted directories of the engine cannot be recreated");
                 *last_error = error;
             }
         }

@@ -1,5 +1,5 @@
-//! Ports that are published on IPv6 addresses, as far as the kernel cannot lead them: to `::1`, and to containers that have
-//! only an IPv4 address. The engine passes on what comes.
+//! Userland proxy for published IPv6 ports that the kernel cannot forward: ports on `::1`, and ports of
+//! IPv4-only containers.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,8 +14,8 @@ use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
 
-/// How long the end of a relay is waited for. It only has to close its sockets; if that takes longer, the ports are taken
-/// for a moment after they were said to be free.
+/// How long to wait for a relay to close its sockets. On timeout the ports stay bound briefly after being
+/// reported free.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// All relays of an engine: one for each running container with ports on IPv6 addresses.
@@ -29,7 +29,7 @@ pub(crate) struct Relays {
 #[derive(Debug)]
 struct Relay {
     target: Ipv4Addr,
-    /// Ends when this is dropped.
+    /// Dropping this stops the relay.
     stop: watch::Sender<()>,
     task: JoinHandle<()>,
 }
@@ -43,28 +43,28 @@ impl Relays {
         }
     }
 
-    /// The places that its clients take.
+    /// The connection slots shared by all relays.
     pub(crate) fn slots(&self) -> &RelaySlots {
         &self.slots
     }
 
     fn running(&self) -> MutexGuard<'_, BTreeMap<String, Relay>> {
-        // The map is changed by whole entries only.
+        // Poisoning is harmless: entries are only inserted or removed whole.
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Begins to pass on what comes on these sockets to ports of this address.
+    /// Starts forwarding these sockets to ports of `target`.
     pub(crate) fn serve(&self, container: &str, target: Ipv4Addr, sockets: Vec<(u16, RelaySocket)>) {
         let (stop, stopped) = watch::channel(());
         let task = self
             .runtime
             .spawn(serve(target, sockets, self.slots.clone(), stopped));
-        // A container has one at a time; should it have had another, that ends when its entry is dropped.
+        // Replacing an entry drops and thereby stops any previous relay.
         self.running()
             .insert(container.to_owned(), Relay { target, stop, task });
     }
 
-    /// Ends the relay of a container; its ports are free after that. For threads that may wait.
+    /// Stops a container's relay and frees its ports. Blocks.
     pub(crate) fn stop(&self, container: &str) {
         let relay = self.running().remove(container);
         let Some(Relay { stop, task, .. }) = relay else {
@@ -73,11 +73,11 @@ impl Relays {
         drop(stop);
         let result = self.runtime.block_on(async { timeout(STOP_TIMEOUT, task).await });
         if result.is_err() {
-            tracing::warn!(container, "the relay of a container goes on for a moment");
+            tracing::warn!(container, "timed out stopping the container's relay");
         }
     }
 
-    /// Ends the relay of a container if it leads to this address of it.
+    /// Stops a container's relay if it forwards to this address.
     pub(crate) fn leave(&self, container: &str, address: Ipv4Addr) {
         let is_target = self
             .running()
@@ -101,7 +101,7 @@ async fn serve(
         let (target, slots, stopped) = (SocketAddr::from((target, port)), slots.clone(), stopped.clone());
         all.spawn(async move {
             if let Err(error) = serve_one(socket, target, &slots, stopped).await {
-                tracing::error!(%target, %error, "a port of IPv6 is not served");
+                tracing::error!(%target, %error, "cannot relay IPv6 port");
             }
         });
     }
@@ -115,16 +115,16 @@ async fn serve_one(
     slots: &RelaySlots,
     mut stopped: watch::Receiver<()>,
 ) -> io::Result<()> {
-    // Nothing is ever sent: what counts is when the sender is gone.
+    // Nothing is ever sent; dropping the sender is the stop signal.
     let stopped = async move { while stopped.changed().await.is_ok() {} };
     relay_port(socket)?.relay_to(target, slots, stopped).await;
     Ok(())
 }
 
-/// Takes a socket that was reserved for a relay into the Tokio runtime of the caller.
+/// Registers a reserved relay socket with the current Tokio runtime.
 ///
 /// # Errors
-/// When the runtime cannot watch the socket.
+/// If the socket cannot be registered.
 pub fn relay_port(socket: RelaySocket) -> io::Result<Port> {
     match socket {
         RelaySocket::Tcp(listener) => listener.try_into(),

@@ -1,8 +1,8 @@
-//! Who looks at the files of a container from outside, and who starts it: its layers are never mounted twice at a time,
-//! which the kernel calls undefined.
+//! Per-container read-write locks between file access and starts, so that overlay layers are never mounted
+//! twice (undefined behaviour in the kernel).
 //!
-//! Any number of lookers share one root. A start waits until they have gone, and they wait until it is over. Like Docker's
-//! a start waits for a copy as long as that goes on; a client that moves nothing meanwhile is cut off.
+//! Readers share one mount; a start is exclusive. As in Docker, a start waits for a running copy to finish,
+//! but a stalled client is disconnected.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -10,25 +10,25 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use berth_exec::Root;
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 
-/// The containers that somebody looks at or starts just now.
+/// The rootfs locks currently in use, by container ID.
 #[derive(Debug, Default)]
 pub(crate) struct RootfsLocks(Mutex<HashMap<String, Arc<RootfsLock>>>);
 
 #[derive(Debug, Default)]
 struct RootfsLock {
     lock: Arc<RwLock<()>>,
-    /// The root that lookers have, as long as there are any.
+    /// The mount shared by the current readers.
     root: Mutex<Weak<Root>>,
 }
 
-/// As long as it is held the container is not started; a running one runs on, or ends.
+/// Shared lock: the container cannot be started, though a running one may continue or exit.
 #[derive(Debug)]
 pub(crate) struct RootfsReadGuard {
     slot: Arc<RootfsLock>,
     _guard: OwnedRwLockReadGuard<()>,
 }
 
-/// As long as it is held nobody looks at the container.
+/// Exclusive lock: blocks all external access to the container's files.
 #[derive(Debug)]
 pub(crate) struct RootfsWriteGuard {
     _slot: Arc<RootfsLock>,
@@ -37,20 +37,20 @@ pub(crate) struct RootfsWriteGuard {
 
 impl RootfsLocks {
     fn slot(&self, id: &str) -> Arc<RootfsLock> {
-        // Only whole entries come and go.
+        // Poisoning is harmless: entries are only inserted or removed whole.
         let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         slots.retain(|_, slot| Arc::strong_count(slot) > 1);
         Arc::clone(slots.entry(id.to_owned()).or_default())
     }
 
-    /// Waits for a start that is under way. What is known of the container must be asked for after this.
+    /// Takes the shared lock, waiting for any start in progress. Read the container's state only afterwards.
     pub(crate) async fn lock_shared(&self, id: &str) -> RootfsReadGuard {
         let slot = self.slot(id);
         let guard = Arc::clone(&slot.lock).read_owned().await;
         RootfsReadGuard { slot, _guard: guard }
     }
 
-    /// Waits for all that look at the container.
+    /// Takes the exclusive lock, waiting for all readers.
     pub(crate) async fn lock_exclusive(&self, id: &str) -> RootfsWriteGuard {
         let slot = self.slot(id);
         let guard = Arc::clone(&slot.lock).write_owned().await;
@@ -62,16 +62,16 @@ impl RootfsLocks {
 }
 
 impl RootfsReadGuard {
-    /// Whether a start or a removal waits until nobody looks any more.
+    /// Whether a start or removal is waiting for the readers to finish.
     pub(crate) fn has_waiting_writer(&self) -> bool {
-        // Who wants it alone goes before those who look later.
+        // The lock is fair, so `try_read` fails when a writer is queued.
         self.slot.lock.try_read().is_err()
     }
 
-    /// The root that others look at, or one that `open` makes. That of a run which has ended meanwhile is as good: its
-    /// layers are the same, and they are in use as long as somebody has it.
+    /// The root shared with other readers, or a new one from `open`. The root of a run that has since exited
+    /// is fine: it has the same layers and keeps them mounted.
     pub(crate) fn root<E>(&self, open: impl FnOnce() -> Result<Root, E>) -> Result<Arc<Root>, E> {
-        // The worst that a panic leaves is a root that nobody has.
+        // Poisoning is harmless: at worst the weak reference is dead.
         let mut cached = self.slot.root.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(root) = cached.upgrade() {
             return Ok(root);
@@ -114,10 +114,6 @@ mod tests {
         drop(exclusive);
         assert!(read.await.slot.root.lock().unwrap().upgrade().is_none());
         drop(locks.lock_shared("b").await);
-        assert_eq!(
-            locks.0.lock().unwrap().len(),
-            1,
-            "those that nobody needs are forgotten"
-        );
+        assert_eq!(locks.0.lock().unwrap().len(), 1, "unused locks are dropped");
     }
 }

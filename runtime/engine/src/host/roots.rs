@@ -1,5 +1,5 @@
-//! Root file systems that outlive their containers by a moment. The kernel writes the whole disk out when the last one closes
-//! such a mount: with the engine as that last one, neither the end of a container nor the start of the next waits for it.
+//! Keeps a container's rootfs mount open briefly after it exits. The last close of an overlay mount syncs the
+//! whole disk; doing that in the engine's background keeps it from delaying exits and starts.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -8,7 +8,7 @@ use std::time::Duration;
 use berth_exec::Root;
 use tokio::runtime::Handle as Runtime;
 
-/// How long ended ones are gathered: what the first has written out the others need not write again.
+/// Delay for batching closes, so that the first sync covers the rest.
 const CLOSE_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
@@ -20,24 +20,24 @@ struct Shared {
     closed: Condvar,
 }
 
-/// By the ids of their containers.
+/// Open rootfs mounts, keyed by container ID.
 #[derive(Debug, Default)]
 struct OpenRoots {
     running: HashMap<String, Root>,
     exited: HashMap<String, Root>,
-    /// The ended ones are closed when their time is over.
+    /// A delayed close of the exited containers' mounts is pending.
     is_close_scheduled: bool,
-    /// Whose root is being closed just now.
+    /// The container whose rootfs is currently being closed.
     closing: Option<String>,
 }
 
 impl Roots {
-    /// Holds the root of a container that runs.
+    /// Keeps a running container's rootfs open.
     pub(crate) fn hold(&self, id: &str, root: Root) {
         self.0.open_roots().running.insert(id.to_owned(), root);
     }
 
-    /// The container has ended: its root is closed soon.
+    /// Schedules closing the rootfs of an exited container.
     pub(crate) fn schedule_close(&self, id: &str, runtime: &Runtime) {
         let mut open_roots = self.0.open_roots();
         let Some(root) = open_roots.running.remove(id) else {
@@ -55,8 +55,8 @@ impl Roots {
         });
     }
 
-    /// Closes the root of a container, if it is still held: the same layers are about to be mounted again, which may not be
-    /// mounted twice. May block.
+    /// Closes a container's rootfs now. Required before remounting, since the same layers must not be mounted
+    /// twice. May block.
     pub(crate) fn close(&self, id: &str) {
         let is_closing = |open_roots: &mut OpenRoots| open_roots.closing.as_deref() == Some(id);
         let waited = self.0.closed.wait_while(self.0.open_roots(), is_closing);
@@ -69,12 +69,12 @@ impl Roots {
 
 impl Shared {
     fn open_roots(&self) -> MutexGuard<'_, OpenRoots> {
-        // Only whole entries come and go.
+        // Poisoning is harmless: entries are only inserted or removed whole.
         self.open_roots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Closes those that have ended by now. Who ends meanwhile waits for the next time: one after the other would keep the disk
-    /// busy without end.
+    /// Closes the mounts of the containers that have exited so far. Later ones wait for the next batch, or
+    /// the disk would sync continuously.
     fn close_exited(&self) {
         let mut open_roots = self.open_roots();
         open_roots.is_close_scheduled = false;
@@ -107,13 +107,13 @@ mod tests {
 
     use super::*;
 
-    /// Layers that the kernel mounts once at a time when it is asked to see to that.
+    /// Overlay layers; with `index=on` the kernel refuses to mount them twice.
     struct Layers(tempfile::TempDir);
 
     impl Layers {
         fn new() -> Self {
             let directory = tempfile::tempdir().unwrap();
-            // Not every file system can be a layer.
+            // Use tmpfs, since not every file system can back an overlay.
             rustix::mount::mount("tmpfs", directory.path(), "tmpfs", MountFlags::empty(), None)
                 .expect("this test makes mounts: run it as root");
             let layers = Self(directory);
@@ -138,7 +138,7 @@ mod tests {
             Root::mount(&layers).unwrap()
         }
 
-        /// Whether nobody has them.
+        /// Whether the layers are not mounted.
         fn are_free(&self) -> bool {
             let at = |name| self.at(name).display().to_string();
             let options = format!(
@@ -177,12 +177,12 @@ mod tests {
         roots.hold("a", layers.root());
         roots.schedule_close("b", &Runtime::current());
         tokio::time::sleep(CLOSE_DELAY * 2).await;
-        assert!(!layers.are_free(), "nobody held the root of a running container");
+        assert!(!layers.are_free(), "a running container's rootfs was closed");
         roots.schedule_close("a", &Runtime::current());
-        assert!(!layers.are_free(), "the end waited for the disk");
+        assert!(!layers.are_free(), "the rootfs was closed synchronously");
         let exited = Instant::now();
         while !layers.are_free() {
-            assert!(exited.elapsed() < CLOSE_DELAY * 20, "the root is held for ever");
+            assert!(exited.elapsed() < CLOSE_DELAY * 20, "the rootfs was never closed");
             tokio::time::sleep(CLOSE_DELAY / 20).await;
         }
     }

@@ -1,5 +1,5 @@
-//! The way from containers to services elsewhere that they are linked to: sockets in the containers' networks, whose other side is
-//! known to somebody else.
+//! Links from containers to remote services: listening sockets in each container's network namespace, proxied
+//! by the `Services` implementation.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,7 +12,7 @@ use tokio::task::AbortHandle;
 
 use crate::model::services::Services;
 
-/// All of an engine: those of each running container.
+/// The service link proxies of all running containers.
 #[derive(Debug)]
 pub(crate) struct ServiceLinks {
     runtime: Runtime,
@@ -30,11 +30,11 @@ impl ServiceLinks {
     }
 
     fn running(&self) -> MutexGuard<'_, BTreeMap<String, Vec<AbortHandle>>> {
-        // The map is changed by whole entries only.
+        // Poisoning is harmless: entries are only inserted or removed whole.
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits until the services are known, but not for long.
+    /// Waits briefly for the list of services to load.
     pub(crate) async fn wait_until_loaded(&self) {
         if let Some(services) = &self.services {
             services.wait_until_loaded().await;
@@ -49,7 +49,7 @@ impl ServiceLinks {
             .unwrap_or_default()
     }
 
-    /// Begins to lead a container to its services.
+    /// Starts proxying a container's service links.
     pub(crate) fn serve(&self, container: &str, sockets: Vec<ServiceSocket>, slots: &RelaySlots) {
         let Some(services) = self.services.as_ref().filter(|_| !sockets.is_empty()) else {
             return;
@@ -68,7 +68,7 @@ impl ServiceLinks {
         previous.into_iter().flatten().for_each(|proxy| proxy.abort());
     }
 
-    /// Leads a container no more. Its network is gone only when its sockets are.
+    /// Stops a container's proxies, whose sockets would keep its network namespace alive.
     pub(crate) fn stop(&self, container: &str) {
         let proxies = self.running().remove(container);
         proxies.into_iter().flatten().for_each(|proxy| proxy.abort());

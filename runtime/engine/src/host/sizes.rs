@@ -1,4 +1,4 @@
-//! How much of the disk directories take.
+//! Disk usage of directories.
 
 use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt;
@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use berth_images::open_dir_beneath;
 use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, openat, statat};
 
-/// How deep directories are counted; what is in deeper ones is left out.
+/// Directories deeper than this are not counted.
 const MAX_DEPTH: usize = 512;
 
-/// Bytes of all files below a directory, those with several names once. What goes away meanwhile is not counted, and no
-/// link is followed, whatever somebody puts in a directory's place meanwhile.
+/// Total size of the files under a directory, counting hard links once. Skips files deleted concurrently and
+/// never follows symlinks, even if one is swapped in during the walk.
 pub(crate) fn size(root: &Path) -> u64 {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let Ok(root) = openat(CWD, root, flags, Mode::empty()) else {
@@ -62,7 +62,7 @@ mod tests {
         assert_eq!(size(&path("nothing")), 0);
     }
 
-    /// Somebody puts a link in the place of a directory and back, as fast as it goes.
+    /// Another thread keeps swapping a directory with a symlink.
     #[test]
     fn symlink_swapped_in_during_walk_is_not_followed() {
         const ROUNDS: usize = 2000;

@@ -1,22 +1,21 @@
-//! Starts of containers, and work that makes way for them.
+//! Pauses background work while containers are starting.
 
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use berth_images::UnpackThrottle;
 
-/// The most and the least that work pauses at a time.
+/// Maximum and minimum length of a pause.
 const MAX_PAUSE: Duration = Duration::from_millis(100);
 const MIN_PAUSE: Duration = Duration::from_millis(1);
 
-/// How much longer than it has worked it may pause: however many containers start one after the other, it takes three times its
-/// time at most.
+/// Pause time earned per unit of work time, so continuous starts slow background work by at most 3x.
 const PAUSE_RATIO: u32 = 2;
 
-/// How long after a call the next one is expected: a container is made, then started.
+/// How long a pause lingers after a call, since `start` usually follows `create`.
 const LINGER: Duration = Duration::from_millis(2);
 
-/// The starts that are under way, and for how long others make way for them.
+/// Tracks container starts in progress and the pause budget of background work.
 #[derive(Debug)]
 pub(crate) struct StartTracker {
     state: Mutex<State>,
@@ -26,15 +25,15 @@ pub(crate) struct StartTracker {
 #[derive(Debug)]
 struct State {
     in_progress: usize,
-    /// Until when the next one is expected.
+    /// Keep pausing until then, in case another call follows.
     linger_until: Instant,
     is_paused: bool,
-    /// How long work may still pause, as of `since`. It grows while there is no pause.
+    /// Remaining pause budget as of `since`. It refills while work runs.
     credit: Duration,
     since: Instant,
 }
 
-/// A start, as long as it is held.
+/// Marks a start as in progress until dropped.
 #[derive(Debug)]
 pub(crate) struct StartGuard<'a>(&'a StartTracker);
 
@@ -56,7 +55,7 @@ impl Default for StartTracker {
 }
 
 impl State {
-    /// Takes account of the time until `now`, and finds out whether there is a pause from then on.
+    /// Updates the budget up to `now` and decides whether to pause.
     fn advance(&mut self, now: Instant) {
         let end = match (self.is_paused, self.in_progress) {
             (false, _) => self.since,
@@ -71,7 +70,7 @@ impl State {
         self.is_paused = is_wanted && self.credit > enough;
     }
 
-    /// How long the pause lasts at most.
+    /// The maximum remaining length of the pause.
     fn remaining(&self) -> Duration {
         match self.in_progress {
             0 => self.credit.min(self.linger_until - self.since),
@@ -133,7 +132,7 @@ mod tests {
 
     #[test]
     fn work_progresses_during_a_hung_start() {
-        /// Beyond what may be paused at first.
+        /// Enough to exhaust the initial pause budget.
         const STEPS: u32 = 50;
         const STEP: Duration = Duration::from_millis(2);
         let starts = StartTracker::default();
@@ -143,7 +142,7 @@ mod tests {
             starts.pause();
             thread::sleep(STEP);
         }
-        assert!(started.elapsed() > STEP * STEPS * 2, "it did not make way");
+        assert!(started.elapsed() > STEP * STEPS * 2, "the work did not pause");
     }
 
     #[test]
@@ -160,7 +159,7 @@ mod tests {
             let [first, last] = in_progress;
             drop(first);
             let early = receiver.recv_timeout(MAX_PAUSE / 2);
-            // On a busy machine the pause may have been used up.
+            // On a busy machine the pause budget may have run out.
             assert!(
                 early.is_err() || started.elapsed() > MAX_PAUSE,
                 "it did not pause"

@@ -1,4 +1,4 @@
-//! What a container uses, as the kernel counts it.
+//! Container resource statistics from cgroups and `/proc`.
 
 use std::collections::BTreeMap;
 
@@ -12,19 +12,19 @@ use crate::model::container::Container;
 /// Nanoseconds in a tick of `/proc/stat`: 100 a second.
 const NANOS_PER_TICK: u64 = 10_000_000;
 
-/// The columns of a CPU in `/proc/stat` that make its time: user, nice, system, idle, iowait, irq, softirq.
+/// The `/proc/stat` columns summed as CPU time: user, nice, system, idle, iowait, irq, softirq.
 const CPU_COLUMNS: usize = 7;
 
-/// One look at everything.
+/// One sample of a container's statistics.
 #[derive(Debug, Clone, Default)]
 pub struct Sample {
-    /// When it was taken, in nanoseconds since 1970.
+    /// Sample time, in Unix nanoseconds.
     pub read: i64,
-    /// What the control groups say.
+    /// The cgroup counters.
     pub usage: Usage,
     /// CPU time of the whole host, idle time included.
     pub host_cpu: u64,
-    /// Its interfaces by name.
+    /// Network counters by interface name.
     pub networks: BTreeMap<String, NetworkStats>,
 }
 
@@ -37,7 +37,7 @@ impl Sample {
     }
 }
 
-/// Takes a sample of a container that runs. May block.
+/// Samples a running container. May block.
 pub(crate) fn sample(usage: Usage, container: &Container) -> Sample {
     let own_network = container.spec.network != Network::Host;
     let text = |path: &str| std::fs::read_to_string(path).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! What keeps a killed process from ending: the kernel lets none go that waits for a disk or a share.
+//! Diagnoses killed processes stuck in uninterruptible sleep on a disk or network share.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 
 use nix::libc;
 
-/// Bytes of a path; the kernel's limit.
+/// The kernel's path length limit.
 const PATH_MAX: usize = 4096;
 
-/// Calls whose first argument is a descriptor.
+/// Syscalls whose first argument is a file descriptor.
 const FD_SYSCALLS: [libc::c_long; 16] = [
     libc::SYS_read,
     libc::SYS_write,
@@ -29,7 +29,7 @@ const FD_SYSCALLS: [libc::c_long; 16] = [
     libc::SYS_fchown,
 ];
 
-/// Calls whose second argument is a path.
+/// Syscalls whose second argument is a path.
 const PATH_AT_SYSCALLS: [libc::c_long; 9] = [
     libc::SYS_openat,
     libc::SYS_mkdirat,
@@ -42,7 +42,7 @@ const PATH_AT_SYSCALLS: [libc::c_long; 9] = [
     libc::SYS_utimensat,
 ];
 
-/// Calls whose first argument is a path; newer machines have none of them.
+/// Syscalls whose first argument is a path; newer architectures lack them.
 #[cfg(target_arch = "x86_64")]
 const BY_PATH: [libc::c_long; 9] = [
     libc::SYS_open,
@@ -58,18 +58,18 @@ const BY_PATH: [libc::c_long; 9] = [
 #[cfg(not(target_arch = "x86_64"))]
 const BY_PATH: [libc::c_long; 0] = [];
 
-/// A process that waits in the kernel and takes no signal.
+/// A process in uninterruptible sleep (state `D`).
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct StuckProcess {
-    /// Its number on the host.
+    /// The host PID.
     pub(crate) pid: u32,
-    /// What it is called.
+    /// The command name.
     pub(crate) name: String,
-    /// The file that it waits for, as its container sees it, if that can be told.
+    /// Container path of the file that the process is blocked on, if known.
     pub(crate) file: Option<PathBuf>,
 }
 
-/// The first of these processes that is stuck. May block as long as the storage does not answer.
+/// The first of these processes that is stuck. May block while the storage is unresponsive.
 pub(crate) fn find(pids: &[u32]) -> Option<StuckProcess> {
     pids.iter().find_map(|pid| {
         let threads = fs::read_dir(format!("/proc/{pid}/task")).ok()?;
@@ -84,9 +84,9 @@ pub(crate) fn find(pids: &[u32]) -> Option<StuckProcess> {
     })
 }
 
-/// The name in a line of `stat`, if the state behind it is that of a wait that no signal ends.
+/// The command name from `/proc/PID/stat`, if the state is `D`.
 fn stuck_name(stat: &str) -> Option<&str> {
-    // A name may have anything in it, brackets too.
+    // The name may itself contain parentheses.
     let (before, after) = stat.rsplit_once(')')?;
     let (_, name) = before.split_once('(')?;
     after.trim_start().starts_with('D').then_some(name)
@@ -117,19 +117,19 @@ fn blocking_file(thread: &Path) -> Option<PathBuf> {
     }
 }
 
-/// What a call is about.
+/// The file that a syscall operates on.
 #[derive(Debug, PartialEq, Eq)]
 enum SyscallTarget {
     Descriptor(u64),
     Path {
-        /// What it is relative to; none for the working directory.
+        /// The `dirfd`; `None` for the working directory.
         directory: Option<u64>,
-        /// Where it is in the memory of the process.
+        /// Address of the path string in the process's memory.
         address: u64,
     },
 }
 
-/// Reads a line of `syscall`: the number of the call, its arguments in hexadecimal, and two places in memory.
+/// Parses `/proc/PID/syscall`: the syscall number, hexadecimal arguments, stack pointer and program counter.
 fn parse_syscall(line: &str) -> Option<SyscallTarget> {
     let mut fields = line.split_whitespace();
     let call: libc::c_long = fields.next()?.parse().ok()?;
@@ -138,7 +138,7 @@ fn parse_syscall(line: &str) -> Option<SyscallTarget> {
     if FD_SYSCALLS.contains(&call) {
         Some(SyscallTarget::Descriptor(first))
     } else if PATH_AT_SYSCALLS.contains(&call) {
-        // The working directory is a negative number.
+        // `AT_FDCWD` is negative.
         let directory = Some(first).filter(|number| *number < u64::from(u32::MAX) / 2);
         let address = argument()?;
         Some(SyscallTarget::Path { directory, address })

@@ -1,5 +1,5 @@
-//! Archives on their way from clients and to them. Each holds a thread that waits for its client, and some keep a container from
-//! being started: their number is bounded, and a client may pause for as long as nobody waits for what its archive holds.
+//! Limits concurrent archive uploads and downloads, since each occupies a thread and may block a container's
+//! start. A stalled client is disconnected only when it is blocking another request.
 
 use std::io;
 use std::pin::pin;
@@ -12,25 +12,25 @@ use tokio::time::timeout;
 use crate::host::rootfs_locks::RootfsReadGuard;
 use crate::model::error::Failure;
 
-/// How long a client may move nothing while somebody waits for it: longer than any client that is at work.
+/// How long a client may stall while it blocks others; longer than any active client needs.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How often is looked whether somebody waits for one that has paused for longer.
+/// After `STALL_TIMEOUT`, how often to check whether the client blocks others.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Places for archives.
+/// Concurrency limit for archive transfers.
 #[derive(Debug, Clone)]
 pub struct TransferSlots(Arc<SlotState>);
 
 #[derive(Debug)]
 struct SlotState {
     free: Arc<Semaphore>,
-    /// Whoever waits for one has a copy.
+    /// Each waiter holds a clone, so the reference count shows whether any exist.
     waiting: Arc<()>,
 }
 
 impl TransferSlots {
-    /// So many; who wants a further one waits.
+    /// Allows `count` concurrent transfers; further ones wait.
     #[must_use]
     pub fn new(count: usize) -> Self {
         Self(Arc::new(SlotState {
@@ -39,10 +39,10 @@ impl TransferSlots {
         }))
     }
 
-    /// One of them, waited for without a thread.
+    /// Waits asynchronously for a free slot.
     ///
     /// # Errors
-    /// When the engine ends.
+    /// If the engine is shutting down.
     pub async fn acquire(&self) -> Result<OwnedSemaphorePermit, Failure> {
         let free = &self.0.free;
         if let Ok(permit) = Arc::clone(free).try_acquire_owned() {
@@ -53,7 +53,7 @@ impl TransferSlots {
         permit.map_err(|_| Failure::Stopping)
     }
 
-    /// What clients have whose archives hold nothing but a place.
+    /// The stall policy for a transfer that holds a slot but no container lock.
     #[must_use]
     pub fn stall_policy(&self) -> StallPolicy {
         self.stall_policy_with(Weak::new())
@@ -69,21 +69,21 @@ impl TransferSlots {
     }
 }
 
-/// How long a client may pause in the middle of an archive.
+/// Decides when a client that stalls during a transfer is disconnected.
 #[derive(Debug, Clone)]
 pub struct StallPolicy {
     slots: TransferSlots,
-    /// Of the container whose files they are.
+    /// The transfer's lock on the container's files, if any.
     view: Weak<RootfsReadGuard>,
     stall_timeout: Duration,
     poll_interval: Duration,
 }
 
 impl StallPolicy {
-    /// Waits until a client has moved something.
+    /// Awaits one read from or write to the client.
     ///
     /// # Errors
-    /// When it has moved nothing for a minute, and somebody else waits for it.
+    /// If the client has stalled for a minute and is blocking another request.
     pub async fn wait<T>(&self, transfer: impl Future<Output = T>) -> io::Result<T> {
         let mut transfer = pin!(transfer);
         let mut time = self.stall_timeout;
@@ -92,7 +92,7 @@ impl StallPolicy {
                 return Ok(output);
             }
             if self.blocks_others() {
-                let reason = "the client moved nothing for a minute, and others waited for it";
+                let reason = "the client stalled for a minute and was blocking other requests";
                 return Err(io::Error::new(io::ErrorKind::TimedOut, reason));
             }
             time = self.poll_interval;
@@ -122,7 +122,7 @@ mod tests {
         }
     }
 
-    /// Whether a client that moves nothing is cut off.
+    /// Whether a stalled client gets disconnected.
     async fn times_out(stall_policy: &StallPolicy) -> bool {
         let waited = timeout(10 * SHORT_INTERVAL, stall_policy.wait(pending::<()>())).await;
         waited.is_ok_and(|waited| waited.is_err())
@@ -133,7 +133,7 @@ mod tests {
         let slots = TransferSlots::new(1);
         let stall_policy = with_short_timeouts(slots.stall_policy());
         let permit = slots.acquire().await.unwrap();
-        assert!(!times_out(&stall_policy).await, "nobody waited");
+        assert!(!times_out(&stall_policy).await, "timed out without a waiter");
         let next = tokio::spawn({
             let slots = slots.clone();
             async move { slots.acquire().await.is_ok() }
@@ -141,7 +141,7 @@ mod tests {
         assert!(times_out(&stall_policy).await);
         assert!(
             stall_policy.wait(async {}).await.is_ok(),
-            "it had moved something"
+            "an active client timed out"
         );
         drop(permit);
         assert!(next.await.unwrap());
@@ -154,7 +154,7 @@ mod tests {
         let view = Arc::new(views.lock_shared("a").await);
         let stall_policy =
             with_short_timeouts(TransferSlots::new(1).stall_policy_with(Arc::downgrade(&view)));
-        assert!(!times_out(&stall_policy).await, "nobody waited");
+        assert!(!times_out(&stall_policy).await, "timed out without a waiter");
         let start = async { drop(views.lock_exclusive("a").await) };
         let reader = async {
             assert!(times_out(&stall_policy).await);

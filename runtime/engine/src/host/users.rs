@@ -1,4 +1,4 @@
-//! Users of containers that are not the host's: where their files are, and what runs with which.
+//! User namespace remapping: its data directory and host setup.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,8 +9,8 @@ use berth_plan::HostFeatures;
 use crate::model::config::EngineConfig;
 use crate::model::error::EngineError;
 
-/// The directory of everything that the engine keeps, from the one that is configured: what containers of other users have written must not be mixed with
-/// it. Docker has the same.
+/// The effective data directory. As in Docker, remapped users get a `UID.GID` subdirectory, so that files of
+/// different mappings never mix.
 pub(crate) fn data_dir(config: &EngineConfig) -> PathBuf {
     match config.users {
         Some(map) => {
@@ -21,22 +21,22 @@ pub(crate) fn data_dir(config: &EngineConfig) -> PathBuf {
     }
 }
 
-/// What is locked: engines with different users have the bridge and the keeper in common, so there is one at a time.
+/// The directory to lock. Engines with different user mappings share the bridge and keeper, so only one may run.
 pub(crate) fn lock_dir(config: &EngineConfig) -> &Path {
     let own = config.data_dir.as_path();
     own.parent().filter(|_| config.users.is_some()).unwrap_or(own)
 }
 
-/// What is known of the host, and what shows layers with the ids of the containers' users.
+/// Probes the host's capabilities and opens the user namespace for ID-mapped layers.
 ///
 /// # Errors
-/// When the host cannot do what is needed.
+/// If the host lacks a required feature.
 pub(crate) fn probe_host(
     config: &EngineConfig,
 ) -> Result<(Arc<HostFeatures>, Option<UserRemap>), EngineError> {
     let mut host_info = berth_exec::detect_host_info().map_err(EngineError::Host)?;
     host_info.users = config.users;
-    // Without the links that lead to it: that is where mounts are.
+    // Resolve symlinks, since mounts appear under the real path.
     host_info.data_dir = std::fs::canonicalize(&config.data_dir).unwrap_or_else(|_| config.data_dir.clone());
     let open = |map| UserRemap::open(map, &config.data_dir);
     let users = config.users.map(open).transpose().map_err(EngineError::Host)?;

@@ -1,8 +1,8 @@
-//! Volumes of the driver `local`: a directory each, with its description beside the data.
+//! The `local` volume driver: one directory per volume, with metadata next to the data.
 //!
-//! `NAME/_data` holds the files, `NAME/volume.json` the description. A volume is made below a name that begins with a dot
-//! and renamed, and goes the same way back: a visible one is complete. What it is to begin with is gathered beside its
-//! data and moved there when it is complete.
+//! `NAME/_data` holds the files and `NAME/volume.json` the metadata. Creation and removal go through a rename
+//! from or to a dot-prefixed name, so a visible volume is always complete. Initial contents are staged next
+//! to the data and then moved in.
 
 mod mounted;
 mod populate;
@@ -26,24 +26,24 @@ pub(crate) use mounted::check as check_options;
 const METADATA_FILE: &str = "volume.json";
 const DATA_DIR: &str = "_data";
 
-/// Only the daemon looks in here: set-user-id files of containers must not be reachable for users of the host.
+/// Only the daemon may list these directories: containers' setuid files must stay out of reach of host users.
 const PRIVATE_MODE: u32 = 0o701;
 
-/// The root of a volume, until an image says otherwise.
+/// Mode of a volume's root, unless it is populated from an image.
 const DATA_MODE: u32 = 0o755;
 
 /// A volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Volume {
-    /// Its name.
+    /// The volume name.
     pub name: String,
-    /// Nanoseconds since 1970.
+    /// Creation time, in Unix nanoseconds.
     pub created: i64,
-    /// Its labels.
+    /// The volume's labels.
     pub labels: BTreeMap<String, String>,
-    /// Nobody has named it.
+    /// The name was generated.
     pub anonymous: bool,
-    /// Where it is mounted from, if it is.
+    /// Driver options that describe what to mount, if anything.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub options: BTreeMap<String, String>,
 }
@@ -53,32 +53,32 @@ pub struct Volume {
 pub(crate) struct Volumes {
     root: PathBuf,
     by_name: Mutex<BTreeMap<String, Volume>>,
-    /// Numbers what has been taken away and not yet erased.
+    /// Counter for naming removed volumes that await deletion.
     next_trash_id: AtomicU64,
-    /// What another engine has taken away and not erased.
+    /// Removed volumes that a previous engine did not finish deleting.
     leftovers: Mutex<Vec<PathBuf>>,
-    /// Volumes that are being filled, one at a time each.
+    /// Per-volume locks for populating and mounting.
     locks: populate::VolumeLocks,
-    /// Volumes that come from elsewhere, while somebody has them.
+    /// Current users of volumes that have mount options.
     mount_users: mounted::MountUsers,
-    /// Who has new ones; root without.
+    /// Owner of new volumes; root if `None`.
     owner: Option<(u32, u32)>,
 }
 
 impl Volumes {
-    /// Opens the directory, made if need be. What an end at the wrong moment left half done is removed.
+    /// Opens or creates the volumes directory and cleans up after a crash.
     pub(crate) fn open(root: &Path) -> Result<Self, EngineError> {
         let failed = |action: &'static str| {
             let path = root.to_owned();
             move |source| EngineError::Path { path, action, source }
         };
-        create_dir_with_mode(root, PRIVATE_MODE).map_err(failed("making the directory of volumes"))?;
+        create_dir_with_mode(root, PRIVATE_MODE).map_err(failed("creating the directory of volumes"))?;
         let (mut by_name, mut leftovers, mut next_trash_id) = (BTreeMap::new(), Vec::new(), 0);
         for entry in fs::read_dir(root).map_err(failed("reading the directory of volumes"))? {
             let entry = entry.map_err(failed("reading the directory of volumes"))?;
             let name = entry.file_name().to_string_lossy().into_owned();
             if let Some(number) = name.strip_prefix("..") {
-                // However much that is: nobody waits for it.
+                // Possibly large, so delete it in the background.
                 next_trash_id = next_trash_id.max(number.parse().unwrap_or(0) + 1);
                 leftovers.push(entry.path());
                 continue;
@@ -97,11 +97,8 @@ impl Volumes {
                     populate::recover(&entry.path());
                     by_name.insert(name, volume);
                 }
-                // Its data stay where they are, for whoever can make sense of them.
-                None => tracing::error!(
-                    ?metadata_path,
-                    "a volume without a readable description is left out"
-                ),
+                // Keep the data for manual recovery.
+                None => tracing::error!(?metadata_path, "skipping a volume with unreadable metadata"),
             }
         }
         Ok(Self {
@@ -121,33 +118,31 @@ impl Volumes {
         self
     }
 
-    /// Where all volumes are.
+    /// The volumes directory.
     pub(crate) fn root(&self) -> &Path {
         &self.root
     }
 
-    /// Where the files of a volume are.
+    /// A volume's data directory.
     pub(crate) fn data(&self, name: &str) -> PathBuf {
         self.root.join(name).join(DATA_DIR)
     }
 
     fn by_name(&self) -> MutexGuard<'_, BTreeMap<String, Volume>> {
-        // The map is changed by whole entries only.
+        // Poisoning is harmless: entries are only inserted or removed whole.
         self.by_name.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// By name.
     pub(crate) fn get(&self, name: &str) -> Option<Volume> {
         self.by_name().get(name).cloned()
     }
 
-    /// All of them, by name.
+    /// All volumes, sorted by name.
     pub(crate) fn list(&self) -> Vec<Volume> {
         self.by_name().values().cloned().collect()
     }
 
-    /// The volume of this name, made if it is not there; the word is whether it was made. The name must be one that a
-    /// volume can have.
+    /// Gets or creates a volume; the flag is true if it was created. The name must already be validated.
     pub(crate) fn ensure(
         &self,
         name: &str,
@@ -167,7 +162,7 @@ impl Volumes {
         };
         self.write(&volume).map_err(|source| Failure::Volume {
             name: name.to_owned(),
-            doing: "making it",
+            doing: "creating it",
             source,
         })?;
         by_name.insert(name.to_owned(), volume.clone());
@@ -194,18 +189,18 @@ impl Volumes {
         self.root.join(format!(".{name}"))
     }
 
-    /// Takes a volume away: its name is free from here on, and its files wait to be erased. Quick, however many those are.
+    /// Removes a volume by renaming it, which frees the name at once. The caller deletes the files.
     pub(crate) fn remove(&self, name: &str) -> Result<RemovedVolume, Failure> {
         let removed = self.move_aside(name)?;
         self.sync();
         Ok(removed)
     }
 
-    /// Takes all of these away that are there; what cannot be taken stays, and the log says why.
+    /// Removes several volumes, logging and skipping failures.
     pub(crate) fn remove_all(&self, volumes: &[Volume]) -> Vec<RemovedVolume> {
         let removed = volumes.iter().map(|volume| self.move_aside(&volume.name));
         let removed = removed.filter_map(|removed| {
-            let failed = |error: &Failure| tracing::error!(%error, "a volume stays");
+            let failed = |error: &Failure| tracing::error!(%error, "cannot remove volume");
             removed.inspect_err(failed).ok()
         });
         let removed = removed.collect();
@@ -213,7 +208,7 @@ impl Volumes {
         removed
     }
 
-    /// What was taken away stays away.
+    /// Syncs the volumes directory to make removals durable.
     pub(crate) fn sync(&self) {
         let synced = File::open(&self.root).and_then(|root| root.sync_all());
         if let Err(error) = synced {
@@ -221,7 +216,7 @@ impl Volumes {
         }
     }
 
-    /// Takes a volume away without a wait for the disk: a crash of the host may bring it back, as nobody's.
+    /// Removes a volume without fsync; after a host crash it may reappear, unused.
     pub(crate) fn move_aside(&self, name: &str) -> Result<RemovedVolume, Failure> {
         let mut by_name = self.by_name();
         if !by_name.contains_key(name) {
@@ -233,11 +228,11 @@ impl Volumes {
             source,
         };
         mounted::detach(&self.data(name)).map_err(failed)?;
-        // No volume's name begins with a dot: that of an unfinished one is another.
+        // Volume names never start with a dot, so `..N` cannot clash with a temporary `.NAME`.
         let number = self.next_trash_id.fetch_add(1, Ordering::Relaxed);
         let path = self.root.join(format!("..{number}"));
         match fs::rename(self.root.join(name), &path) {
-            // Somebody has removed it by hand.
+            // The directory was deleted manually.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             moved => moved.map_err(failed)?,
         }
@@ -248,7 +243,7 @@ impl Volumes {
         })
     }
 
-    /// Erases what another engine had no time for.
+    /// Deletes the removed volumes that a previous engine left behind.
     pub(crate) fn sweep(&self) {
         let leftovers = std::mem::take(&mut *self.leftovers.lock().unwrap_or_else(PoisonError::into_inner));
         for path in leftovers {
@@ -258,9 +253,9 @@ impl Volumes {
         }
     }
 
-    /// Has an empty volume filled, by `copy` into the directory that it gets. Of several that want it one at a time is
-    /// let in, and whoever comes later finds it filled. An end in the middle leaves it empty or lets the next one finish.
-    /// `copy` says whether there was anything to take.
+    /// Populates an empty volume: `copy` writes into the given directory and returns whether it had a source.
+    /// Concurrent callers are serialized, and only the first copies. A crash leaves the volume empty or is
+    /// completed later.
     pub(crate) fn populate(
         &self,
         name: &str,
@@ -276,7 +271,7 @@ impl Volumes {
         })
     }
 
-    /// Mounts a volume that comes from elsewhere for somebody who has it from now on: a container, or whoever looks.
+    /// Mounts a volume that has mount options and records `holder`, a container or file request, as its user.
     pub(crate) fn acquire(&self, name: &str, holder: &str) -> Result<(), Failure> {
         let Some(volume) = self.get(name).filter(|volume| !volume.options.is_empty()) else {
             return Ok(());
@@ -293,14 +288,14 @@ impl Volumes {
         })
     }
 
-    /// Somebody has had it since an earlier engine mounted it.
+    /// Records a user of a volume that a previous engine mounted.
     pub(crate) fn adopt_holder(&self, name: &str, holder: &str) {
         if self.get(name).is_some_and(|volume| !volume.options.is_empty()) {
             self.mount_users.add(name, holder);
         }
     }
 
-    /// Whoever it was has no volumes any more: what nobody else has is unmounted.
+    /// Releases all of a holder's volumes, unmounting those with no other user.
     pub(crate) fn release(&self, holder: &str) {
         for name in self.mount_users.volumes_of(holder) {
             self.locks.with_lock(&name, || {
@@ -313,13 +308,13 @@ impl Volumes {
         }
     }
 
-    /// Bytes of the files of a volume; what cannot be read counts nothing.
+    /// Size of a volume in bytes, ignoring unreadable files.
     pub(crate) fn size(&self, name: &str) -> u64 {
         size(&self.data(name))
     }
 }
 
-/// A volume that is no volume any more.
+/// A removed volume whose files are not yet deleted.
 #[derive(Debug)]
 pub(crate) struct RemovedVolume {
     name: String,
@@ -327,12 +322,11 @@ pub(crate) struct RemovedVolume {
 }
 
 impl RemovedVolume {
-    /// What it was called.
     pub(crate) fn name(&self) -> &str {
         &self.name
     }
 
-    /// Removes its files. Gives the number of bytes that they had; what the disk refuses is removed by the next engine.
+    /// Deletes the files and returns the bytes freed. On failure the next engine start retries.
     pub(crate) fn erase(self) -> u64 {
         let bytes = size(&self.path.join(DATA_DIR));
         match erase(&self.path) {
@@ -345,13 +339,13 @@ impl RemovedVolume {
     }
 }
 
-/// Erases a volume, and nothing that is mounted in it.
+/// Deletes a volume's directory, unmounting it first so that mounted data is untouched.
 fn erase(path: &Path) -> io::Result<()> {
     mounted::detach(&path.join(DATA_DIR))?;
     berth_images::erase(path)
 }
 
-/// Whatever the mask is.
+/// Creates a directory with exactly this mode, regardless of umask.
 fn create_dir_with_mode(path: &Path, mode: u32) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(mode).create(path)?;
     fs::set_permissions(path, Permissions::from_mode(mode))
@@ -367,7 +361,7 @@ mod tests {
         let volumes = Volumes::open(temp_dir.path()).expect("opened");
         let labels = BTreeMap::from([("a".to_owned(), "b".to_owned())]);
         let none = BTreeMap::new();
-        let (created, new) = volumes.ensure("data", (&labels, &none), false).expect("made");
+        let (created, new) = volumes.ensure("data", (&labels, &none), false).expect("created");
         assert!(new && !volumes.ensure("data", (&none, &none), true).expect("there").1);
         fs::write(volumes.data("data").join("file"), "12345").expect("written");
         assert_eq!(volumes.size("data"), 5);
@@ -376,11 +370,11 @@ mod tests {
         let volumes = Volumes::open(temp_dir.path()).expect("opened again");
         assert_eq!(volumes.list(), [created]);
         assert!(!temp_dir.path().join(".half").exists());
-        // An engine that had no time to erase what it took away.
+        // Simulate an engine that stopped before deleting a removed volume's files.
         drop(volumes.remove("data").expect("taken"));
         volumes
             .ensure("data", (&labels, &none), false)
-            .expect("made again");
+            .expect("recreated");
         fs::write(volumes.data("data").join("file"), "12345").expect("written");
         drop(volumes);
         let volumes = Volumes::open(temp_dir.path()).expect("opened again");
@@ -389,7 +383,7 @@ mod tests {
         assert!(
             volumes
                 .ensure("data", (&labels, &none), false)
-                .expect("made again")
+                .expect("recreated")
                 .1
         );
         assert_eq!(removed.erase(), 5);

@@ -1,13 +1,13 @@
-//! Blocks of addresses that subnets are cut from when nobody chooses one.
+//! Address pools for networks created without a subnet.
 
 use std::fmt;
 use std::net::Ipv4Addr;
 use std::str::FromStr;
 
-/// Lengths of a subnet's prefix: with room for the gateway and one container at least.
+/// Valid prefix lengths, leaving space for the gateway and at least one container.
 const PREFIX_LENGTHS: std::ops::RangeInclusive<u8> = 8..=29;
 
-/// A block of addresses, cut into subnets of one size.
+/// An address block divided into subnets of equal size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AddressPool {
     first: Ipv4Addr,
@@ -26,11 +26,11 @@ impl AddressPool {
         }
     }
 
-    /// Its subnets, from the one at `place` on; after the last comes the first.
+    /// The pool's subnets, starting at index `start` and wrapping around.
     pub(crate) fn subnets(self, start: u64) -> impl Iterator<Item = (Ipv4Addr, u8)> + Clone {
         let count = 1_u64 << (self.size - self.length);
         (0..count).map(move |number| {
-            // Both are below the count, which is that of the pool's subnets.
+            // The index is less than the subnet count, so it fits in a `u32`.
             let number = u32::try_from((start % count + number) % count).unwrap_or(0);
             let first = u32::from(self.first) + (number << (32 - u32::from(self.size)));
             (Ipv4Addr::from(first), self.size)
@@ -41,7 +41,7 @@ impl AddressPool {
 /// Subnets that are in use, ordered so that a search through a pool does not compare each candidate with all of them.
 #[derive(Debug)]
 pub(crate) struct TakenSubnets {
-    /// By first address, each with the highest last address up to there.
+    /// Sorted by first address, each with the running maximum of the last addresses.
     spans: Vec<(u32, u32)>,
 }
 
@@ -58,7 +58,7 @@ impl TakenSubnets {
         Self { spans }
     }
 
-    /// Whether one of them shares an address with this subnet.
+    /// Whether any subnet in use overlaps this one.
     pub(crate) fn overlaps(&self, subnet: (Ipv4Addr, u8)) -> bool {
         let (first, last) = span(subnet);
         let count = self.spans.partition_point(|(other, _)| *other <= last);
@@ -74,7 +74,7 @@ fn span((address, prefix_len): (Ipv4Addr, u8)) -> (u32, u32) {
     (u32::from(address) & !hosts, u32::from(address) | hosts)
 }
 
-/// As dockerd writes it.
+/// The format of dockerd's `--default-address-pool`.
 impl fmt::Display for AddressPool {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "base={}/{},size={}", self.first, self.length, self.size)
@@ -90,25 +90,25 @@ impl FromStr for AddressPool {
             match field.trim().split_once('=') {
                 Some(("base", value)) => base = Some(value),
                 Some(("size", value)) => size = Some(value),
-                Some((name, _)) => return Err(format!("there is no {name:?}: base=CIDR,size=LENGTH")),
-                None => return Err("it has the form base=CIDR,size=LENGTH".to_owned()),
+                Some((name, _)) => return Err(format!("unknown key {name:?}: base=CIDR,size=LENGTH")),
+                None => return Err("expected base=CIDR,size=LENGTH".to_owned()),
             }
         }
         let (base, size) = base.zip(size).ok_or("it needs both base=CIDR and size=LENGTH")?;
         let (first, length) = base
             .split_once('/')
             .and_then(|(first, length)| Some((first.parse().ok()?, length.parse().ok()?)))
-            .ok_or_else(|| format!("base={base}: it is no IPv4 network such as 10.0.0.0/8"))?;
+            .ok_or_else(|| format!("base={base}: not an IPv4 network such as 10.0.0.0/8"))?;
         let first: Ipv4Addr = first;
         let length: u8 = length;
         if !PREFIX_LENGTHS.contains(&length) {
-            return Err(format!("base={base}: its prefix is from 8 to 29 bits long"));
+            return Err(format!("base={base}: the prefix length must be 8 to 29"));
         }
         let size = size
             .parse()
             .ok()
             .filter(|size| (length..=*PREFIX_LENGTHS.end()).contains(size))
-            .ok_or_else(|| format!("size={size}: a subnet's prefix is from {length} to 29 bits long here"))?;
+            .ok_or_else(|| format!("size={size}: the subnet prefix length must be {length} to 29"))?;
         Ok(Self {
             first: Ipv4Addr::from(u32::from(first) & (u32::MAX << (32 - u32::from(length)))),
             length,

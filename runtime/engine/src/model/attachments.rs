@@ -1,4 +1,4 @@
-//! The networks that a container is in, as its record has them.
+//! A container's stored network attachments.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -7,58 +7,58 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::services::LinkedService;
 
-/// The id of the engine's own network.
+/// ID of the default bridge network.
 pub(crate) const BRIDGE_NETWORK_ID: &str = "6272696467650000000000000000000000000000000000000000000000000001";
 
-/// The name of the engine's own network.
+/// Name of the default bridge network.
 pub(crate) const BRIDGE: &str = "bridge";
 
-/// A network that a container is in when it runs.
+/// A network that a container joins when it starts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attachment {
-    /// Its id; the word for it as long as there is no such network.
+    /// The network ID, or the client's reference while the network does not exist.
     pub network: String,
-    /// Its name.
+    /// The network name.
     pub name: String,
-    /// Further names in it.
+    /// The container's DNS aliases on this network.
     pub aliases: Vec<String>,
-    /// The address that was asked for.
+    /// The requested static IPv4 address.
     pub ipv4: Option<Ipv4Addr>,
-    /// The IPv6 address that was asked for.
+    /// The requested static IPv6 address.
     pub ipv6: Option<Ipv6Addr>,
-    /// The hardware address that was asked for.
+    /// The requested MAC address.
     pub mac: Option<[u8; 6]>,
-    /// Names that only this container has for others, as it wrote them: `NAME:ALIAS`.
+    /// Links (`NAME:ALIAS`), which only this container can resolve.
     pub links: Vec<TargetAlias>,
-    /// Further addresses, which nobody gives out.
+    /// Additional link-local addresses, not managed by IPAM.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub link_local: Vec<IpAddr>,
-    /// Options of the driver. None of them means anything here.
+    /// Driver options; stored but ignored.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub options: BTreeMap<String, String>,
 }
 
-/// Another container by a name that one container has for it. In a network of users that one may come later.
+/// A link: one container's alias for another. On a user-defined network the target may be created later.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TargetAlias {
-    /// Its id, or its name if it was not there yet.
+    /// The target's ID, or its name if it did not exist yet.
     pub target: String,
-    /// What it is called.
+    /// The name under which the target is resolved.
     pub alias: String,
-    /// As it was asked for.
+    /// The link as the client wrote it.
     pub word: String,
-    /// It is no container, but a service that runs elsewhere.
+    /// Set if the target is a remote service instead of a container.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<LinkedService>,
 }
 
-/// A container that says nothing is in the engine's own network.
+/// The default attachment: the default bridge network.
 pub(crate) fn own_bridge() -> Vec<Attachment> {
     vec![Attachment::plain(BRIDGE_NETWORK_ID, BRIDGE)]
 }
 
 impl Attachment {
-    /// Without any wishes.
+    /// An attachment with no options.
     pub(crate) fn plain(network: &str, name: &str) -> Self {
         Self {
             network: network.to_owned(),
@@ -73,7 +73,7 @@ impl Attachment {
         }
     }
 
-    /// The network is the engine's own.
+    /// Whether this is the default bridge network.
     #[must_use]
     pub fn is_default_bridge(&self) -> bool {
         self.network == BRIDGE_NETWORK_ID

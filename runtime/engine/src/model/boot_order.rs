@@ -1,4 +1,4 @@
-//! What containers wait for when they start with the engine, as after a reboot: the services that compose projects name in a label.
+//! Start order when the engine restarts containers, as after a reboot, from Compose's `depends_on` label.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,12 +7,12 @@ use berth_plan::{Ipc, NamespaceMode};
 use crate::model::container::{Container, Status};
 use crate::model::health::HealthStatus;
 
-/// Labels of compose projects.
+/// Compose labels.
 const DEPENDS_ON_LABEL: &str = "com.docker.compose.depends_on";
 const PROJECT_LABEL: &str = "com.docker.compose.project";
 const SERVICE_LABEL: &str = "com.docker.compose.service";
 
-/// What must have happened to another container.
+/// A `depends_on` condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Condition {
     Started,
@@ -20,12 +20,12 @@ enum Condition {
     Completed,
 }
 
-/// The others that a container waits for.
+/// The containers that a container waits for.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Dependencies(Vec<(String, Condition)>);
 
 impl Dependencies {
-    /// Those of a container among `all`.
+    /// Resolves a container's dependencies among `all`.
     pub(crate) fn of<'a>(container: &Container, all: impl Iterator<Item = &'a Container> + Clone) -> Self {
         Self::read(&container.config.labels, |project, service| {
             let matches = |other: &&Container| {
@@ -64,7 +64,7 @@ impl Dependencies {
         self.0.is_empty()
     }
 
-    /// Whether all has happened. What is not among `due` is started by nobody: then there is nothing to wait for.
+    /// Whether all conditions hold. A stopped dependency that is not in `due` will never start, so it is ignored.
     pub(crate) fn are_met(&self, all: &BTreeMap<&str, &Container>, due: &BTreeSet<String>) -> bool {
         self.0.iter().all(|(id, condition)| {
             let Some(other) = all.get(id.as_str()) else {
@@ -87,7 +87,7 @@ impl Dependencies {
     }
 }
 
-/// Whether it has links, or shares a namespace with another container.
+/// Whether a container has links or shares another container's namespace.
 pub(crate) fn uses_others(container: &Container) -> bool {
     let spec = &container.spec;
     !container.links.is_empty()

@@ -1,4 +1,4 @@
-//! What a build is asked for, what it tells, and in which order the stages of a Dockerfile are made. Pure.
+//! Build requests, build errors and the order of Dockerfile stages. No I/O.
 
 mod contexts;
 mod requirements;
@@ -20,98 +20,98 @@ pub use requirements::BuildRequirements;
 pub(crate) use stages::{Base, Stages};
 pub(crate) use variables::Variables;
 
-/// The label of containers that run a command of a build. What is left of one after a crash is nobody's.
+/// Label of intermediate build containers. Any that remain after a crash are orphans.
 pub(crate) const STEP_LABEL: &str = "berth.build.step";
 
-/// What is to be built.
+/// The parameters of a build.
 #[derive(Debug, Clone, Default)]
 pub struct BuildRequest {
-    /// Where the Dockerfile is, below the files of the build.
+    /// Path of the Dockerfile in the build context.
     pub dockerfile: String,
-    /// The Dockerfile itself, when it is not among them. Then `.dockerignore` has been heeded, too.
+    /// The Dockerfile's contents, if it is not in the context. `.dockerignore` has then already been applied.
     pub text: Option<String>,
-    /// Name of the image.
+    /// Tags for the image.
     pub names: Vec<String>,
-    /// Values of `ARG`; without one it is as if nobody had named it.
+    /// Build arguments; one without a value counts as unset.
     pub arguments: BTreeMap<String, Option<String>>,
-    /// Labels that the image gets.
+    /// Labels to add to the image.
     pub labels: BTreeMap<String, String>,
-    /// The stage that is wanted; the last one if it is empty.
+    /// The target stage; the last one if empty.
     pub target: String,
-    /// Every step is done anew.
+    /// Ignore the build cache.
     pub no_cache: bool,
-    /// Images are asked for at their registries, though they are here.
+    /// Pull base images even if they exist locally.
     pub pull: bool,
-    /// Limits, network and further hosts of the commands that run.
+    /// Resource limits, network and extra hosts for `RUN` steps.
     pub host_config: HostConfig,
-    /// Who asks registries, by their names.
+    /// Credentials by registry name.
     pub credentials: BTreeMap<String, Credentials>,
-    /// What `RUN --mount=type=secret` finds, by id.
+    /// Secrets for `RUN --mount=type=secret`, by ID.
     pub secrets: BTreeMap<String, Vec<u8>>,
-    /// Names that mean a folder or another image.
+    /// Named build contexts: directories or images.
     pub contexts: BTreeMap<String, NamedContext>,
-    /// Asked first for the images that the build names.
+    /// Tried first when resolving the images that the build references.
     pub image_source: Option<Arc<dyn ImageSource>>,
 }
 
-/// Images outside of this engine: those of the other hosts of a cluster.
+/// Provides images from the other hosts of a cluster.
 pub trait ImageSource: Debug + Send + Sync {
-    /// Brings the image that a name means into this engine, and returns its id. None if the name means no image.
+    /// Copies the named image to this engine and returns its ID; `None` if there is no such image.
     fn fetch<'a>(&'a self, name: &'a str) -> FetchedImage<'a>;
 }
 
 /// See [`ImageSource::fetch`]; an error is a message for the client.
 pub type FetchedImage<'a> = Pin<Box<dyn Future<Output = Result<Option<String>, String>> + Send + 'a>>;
 
-/// Why there is no image.
+/// Why a build failed.
 #[derive(Debug, thiserror::Error)]
 pub enum BuildFailure {
-    /// The Dockerfile is not among the files.
+    /// The Dockerfile is not in the build context.
     #[error("Cannot locate specified Dockerfile: {0}")]
     NoDockerfile(String),
-    /// A directory has its name.
+    /// The Dockerfile path is a directory.
     #[error("{0} is a directory, not a Dockerfile")]
     DirectoryForDockerfile(String),
-    /// It is none.
+    /// The Dockerfile cannot be parsed.
     #[error("{0}: {1}")]
     Dockerfile(String, #[source] DockerfileError),
-    /// What is to be left out of the build is not known.
+    /// The `.dockerignore` file cannot be parsed.
     #[error("{0}: {1}")]
     Ignore(String, #[source] IgnoreError),
-    /// It is written for something else.
+    /// The Dockerfile requires an unsupported frontend.
     #[error("# syntax={0}: only docker/dockerfile is understood here")]
     Frontend(String),
-    /// Another host has an image, and it could not be copied.
+    /// An image could not be copied from another host.
     #[error("{0}")]
     Fetch(String),
     /// No stage has this name.
     #[error("failed to reach build target {0} in Dockerfile")]
     NoTarget(String),
-    /// Nobody has asked for these, so they are probably written wrong.
+    /// No `ARG` uses these build arguments, so they are probably misspelled.
     #[error("[Warning] One or more build-args {0} were not consumed")]
     UnusedArguments(String),
-    /// An instruction cannot be carried out.
+    /// An instruction failed.
     #[error("{file}:{line}: {keyword}: {reason}")]
     Step {
         /// The Dockerfile.
         file: String,
         /// The line of the instruction.
         line: usize,
-        /// Which instruction.
+        /// The instruction's keyword.
         keyword: &'static str,
-        /// Why.
+        /// The error message.
         reason: String,
     },
-    /// A command has failed.
+    /// A `RUN` command exited with a non-zero code.
     #[error("{file}:{line}: The command '{command}' returned a non-zero code: {code}")]
     Command {
         /// The Dockerfile.
         file: String,
         /// The line of the instruction.
         line: usize,
-        /// What was run.
+        /// The command line.
         command: String,
-        /// How it ended.
+        /// The exit code.
         code: i64,
     },
 }
@@ -120,7 +120,7 @@ impl BuildFailure {
     /// The failure of an instruction.
     pub(crate) fn at_instruction(file: &str, instruction: &Instruction, reason: impl ToString) -> Self {
         let (keyword, reason) = (instruction.keyword.as_str(), reason.to_string());
-        // Some say it themselves.
+        // Some messages already start with the keyword.
         let plain = reason
             .strip_prefix(keyword)
             .and_then(|reason| reason.strip_prefix(": "));
@@ -132,7 +132,7 @@ impl BuildFailure {
         }
     }
 
-    /// What clients exit with, where a command says so.
+    /// The failed command's exit code, which clients use as their own.
     #[must_use]
     pub fn code(&self) -> Option<i64> {
         match self {

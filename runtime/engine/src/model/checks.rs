@@ -1,4 +1,4 @@
-//! Health checks that labels ask for, and variables as registrator reads them. Pure.
+//! Parses health checks from `berth.check.*` labels and registrator's `SERVICE_*` variables. No I/O.
 
 use std::collections::BTreeMap;
 
@@ -6,55 +6,53 @@ use berth_wire::duration::nanoseconds;
 
 use crate::model::error::InvalidRequest;
 
-/// How the labels of checks begin.
 const LABEL_PREFIX: &str = "berth.check.";
 
-/// How the settings of registrator begin.
+/// Prefix of registrator's settings.
 const SERVICE_PREFIX: &str = "SERVICE_";
 
-/// What is run when nobody chose a shell.
 const DEFAULT_SHELL: [&str; 2] = ["/bin/sh", "-c"];
 
-/// The file that a container with `ttl` touches when no other is named.
+/// The file that a container with a `ttl` check touches by default.
 const DEFAULT_HEARTBEAT_FILE: &str = "/tmp/alive";
 
-/// The shortest time, in nanoseconds; Docker's.
+/// Minimum duration, the same as Docker's.
 const MIN_DURATION_NANOS: i64 = 1_000_000;
 
-/// The longest time: a day, in nanoseconds.
+/// Maximum duration: one day.
 const MAX_DURATION_NANOS: i64 = 86_400_000_000_000;
 
-/// The longest path of a check, in bytes: it stands in the first line of a request.
+/// Length limit of a check's path, which goes into the HTTP request line.
 const MAX_PATH_BYTES: usize = 1024;
 
 const INVALID_PORT: &str = "a port is a number from 1 to 65535";
 const INVALID_PATH: &str = "a path begins with a slash and has at most 1024 bytes, none of them a space";
-const INVALID_DURATION: &str = "it is a length of time such as 10s, from 1ms to 24h";
+const INVALID_DURATION: &str = "expected a duration such as 10s, from 1ms to 24h";
 
-/// One thing to try.
+/// A single health probe.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Probe {
-    /// Run this in the container; if it is about a port, that and the address are in its environment.
+    /// Run a command in the container. For a port check, the address and port are in its environment.
     Run { command: Vec<String>, port: Option<u16> },
-    /// Open a connection to the port.
+    /// Open a TCP connection to the port.
     Connect(u16),
-    /// Ask for the path by HTTP.
+    /// Send an HTTP GET for the path.
     Get { port: u16, path: String },
-    /// Look whether the file has been written to within so many nanoseconds.
+    /// Check that the file was modified in the last `within` nanoseconds.
     HeartbeatFile { within: i64, path: String },
 }
 
-/// What the labels or variables of a container ask for. Times in nanoseconds.
+/// Health checks configured by labels or variables. Durations are in nanoseconds.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct LabelChecks {
-    /// All have to succeed.
+    /// All probes must succeed.
     pub(crate) probes: Vec<Probe>,
     pub(crate) interval: Option<i64>,
     pub(crate) timeout: Option<i64>,
     pub(crate) retries: Option<i64>,
 }
 
-/// A script as the container's shell takes it.
+/// Wraps a script in the container's shell.
 pub(crate) fn shell_command(shell: Option<&[String]>, script: Option<&String>) -> Vec<String> {
     let defaults = || DEFAULT_SHELL.map(ToOwned::to_owned).to_vec();
     let mut command = shell.map_or_else(defaults, <[String]>::to_vec);
@@ -63,7 +61,7 @@ pub(crate) fn shell_command(shell: Option<&[String]>, script: Option<&String>) -
 }
 
 impl LabelChecks {
-    /// Those of `berth.check.*`.
+    /// Parses the `berth.check.*` labels.
     pub(crate) fn from_labels(
         labels: &BTreeMap<String, String>,
         shell: Option<&[String]>,
@@ -113,15 +111,16 @@ impl LabelChecks {
                     .parse::<i64>()
                     .ok()
                     .filter(|retries| (1..=1000).contains(retries));
-                self.retries = Some(retries.ok_or("it is a number from 1 to 1000")?);
+                self.retries = Some(retries.ok_or("expected a number from 1 to 1000")?);
             }
             _ => return Err("the checks are tcp, http, script and ttl, with interval, timeout and retries"),
         }
         Ok(())
     }
 
-    /// Those of `SERVICE_CHECK_*` and `SERVICE_<port>_CHECK_*`, one for a port as registrator has it: the first of HTTP, HTTPS,
-    /// CMD, SCRIPT, TTL, TCP. Without a port the lowest one is meant. What cannot be read is left out, and told.
+    /// Parses `SERVICE_CHECK_*` and `SERVICE_<port>_CHECK_*`. As in registrator, each port gets one check:
+    /// the first of HTTP, HTTPS, CMD, SCRIPT, TTL, TCP. The default port is the lowest. Invalid settings are
+    /// skipped and returned as errors.
     pub(crate) fn from_service_settings(
         settings: &BTreeMap<String, String>,
         first_port: Option<u16>,
@@ -129,7 +128,7 @@ impl LabelChecks {
     ) -> (Self, Vec<InvalidRequest>) {
         let (mut checks, mut errors) = (Self::default(), Vec::new());
         let mut by_port: BTreeMap<u16, BTreeMap<&str, (&str, &str)>> = BTreeMap::new();
-        // Those with a port come later, and count.
+        // Port-specific settings are applied last, so they win.
         for with_port in [false, true] {
             for (name, value) in settings.iter().filter(|(_, value)| !value.is_empty()) {
                 let Some((port, key)) = parse_setting_name(name) else {
@@ -173,7 +172,7 @@ impl LabelChecks {
         (checks, errors)
     }
 
-    /// Looks only whether the container reports: that has a limit of its own, and is not tried again.
+    /// Whether all probes are TTL checks, which have their own time limit and need no retries.
     pub(crate) fn only_heartbeats(&self) -> bool {
         self.probes.iter().all(|probe| match probe {
             Probe::HeartbeatFile { .. } => true,
@@ -182,7 +181,7 @@ impl LabelChecks {
     }
 }
 
-/// The port, if there is one, and the word behind `CHECK_`.
+/// Splits a setting's name into its optional port and the part after `CHECK_`.
 fn parse_setting_name(name: &str) -> Option<(Option<u16>, &str)> {
     let name = name.strip_prefix(SERVICE_PREFIX)?;
     let with_port = name.split_once('_');
@@ -202,7 +201,7 @@ fn service_probe(key: &str, value: &str, port: u16, shell: Option<&[String]>) ->
             port: with_port()?,
             path: path(value)?,
         }),
-        // Whom to believe is not known here: that somebody answers is what can be seen.
+        // There is no CA to verify against, so HTTPS is only a TCP connect check.
         "HTTPS" | "TCP" => Ok(Probe::Connect(with_port()?)),
         "TTL" => Ok(Probe::HeartbeatFile {
             within: duration(value)?,

@@ -4,13 +4,13 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 pub use berth_wire::clock::*;
 
-/// The present time.
+/// The current time.
 #[must_use]
 pub fn now() -> i64 {
     nanos(SystemTime::now())
 }
 
-/// A time of the system clock; times outside of the range become its ends.
+/// Converts a `SystemTime` to Unix nanoseconds, saturating.
 pub(crate) fn nanos(time: SystemTime) -> i64 {
     match time.duration_since(UNIX_EPOCH) {
         Ok(after) => i64::try_from(after.as_nanos()).unwrap_or(i64::MAX),

@@ -1,4 +1,4 @@
-//! What an engine must be told before it starts.
+//! Engine configuration.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,47 +13,46 @@ use crate::model::services::Services;
 use crate::model::start_gate::StartGate;
 use crate::model::subnet::Subnet;
 
-/// Settings of an engine. Names of bridge, table and cgroup parent keep two engines on one host apart.
+/// Engine settings. Two engines on one host need different bridge, table and cgroup parent names.
 #[derive(Debug, Clone)]
 pub struct EngineConfig {
-    /// Where images, containers and records live; made when missing.
+    /// Directory for images, containers and records; created if missing.
     pub data_dir: PathBuf,
-    /// Where the keeper's socket lives; made when missing.
+    /// Directory for the keeper's socket; created if missing.
     pub run_dir: PathBuf,
-    /// The executable that the keeper is made from: it must run `berth_exec::keeper::run` as `EXECUTABLE __keeper`.
+    /// The keeper's executable. `EXECUTABLE __keeper` must call `berth_exec::keeper::run`.
     pub executable: PathBuf,
     /// The name of the network bridge.
     pub bridge: String,
-    /// The addresses of the bridge, such as `172.29.0.0/16`; a free /20 is chosen and kept unless given.
+    /// The bridge's subnet, such as `172.29.0.0/16`. By default a free /20 is chosen and saved.
     pub subnet: Option<String>,
-    /// Where subnets of networks are taken from when nobody chooses one; Docker's pools without.
+    /// Pools for networks created without a subnet; Docker's defaults if empty.
     pub address_pools: Vec<AddressPool>,
-    /// The longest packet of networks without one of their own, in bytes; that of the host's way out unless given.
+    /// Default MTU of networks; if unset, that of the host's default route.
     pub mtu: Option<u32>,
     /// The name of the nftables table (family inet).
     pub table: String,
-    /// The name of the cgroup above those of the containers.
+    /// The parent cgroup of all containers.
     pub cgroup_parent: String,
-    /// Which users of the host those of containers are; without, they are the host's own. Images, containers and volumes of
-    /// each such range are apart, in a directory `USER.GROUP` of the data directory, where all that containers write
-    /// belongs to ids of the range.
+    /// User namespace remapping; `None` uses the host's IDs. Each range keeps its images, containers and
+    /// volumes in a separate `USER.GROUP` subdirectory of the data directory, where files written by
+    /// containers have the remapped IDs.
     pub users: Option<IdMap>,
-    /// How registries of images are reached.
+    /// Registry connection options.
     pub registries: RegistryOptions,
-    /// Where services run that are no containers here; links lead there, too.
+    /// Provider of remote services, which containers can also link to.
     pub services: Option<Arc<dyn Services>>,
-    /// Who answers containers for further names. Without, those of the engine's own network ask the host's name servers
-    /// themselves.
+    /// Resolver for service names. Without it, containers on the default bridge query the host's DNS servers directly.
     pub names: Option<Arc<dyn ServiceNames>>,
-    /// What containers wait for that start with the engine.
+    /// Decides when containers may start after an engine restart.
     pub gate: Option<Arc<dyn StartGate>>,
 }
 
 impl EngineConfig {
-    /// Looks whether it makes sense, before anything is done.
+    /// Validates the configuration, without side effects.
     ///
     /// # Errors
-    /// What does not.
+    /// If the subnet or a registry option is invalid.
     pub fn check(&self) -> Result<(), EngineError> {
         if let Some(subnet) = &self.subnet {
             subnet.parse::<Subnet>()?;

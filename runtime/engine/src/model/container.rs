@@ -1,4 +1,4 @@
-//! What is known about one container: the record that survives the daemon.
+//! The persistent record of a container.
 
 mod discovery;
 
@@ -12,89 +12,89 @@ use serde::{Deserialize, Serialize};
 use crate::model::attachments::{Attachment, BRIDGE_NETWORK_ID, TargetAlias, own_bridge};
 use crate::model::health::Health;
 
-/// The exit code of a run whose end nobody saw; Docker's.
+/// Docker's exit code for a container whose exit was not observed.
 pub(crate) const UNKNOWN_EXIT_CODE: i64 = 255;
 
 /// A container. Times are nanoseconds since 1970, 0 for never.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Container {
-    /// Its id, 64 hexadecimal digits.
+    /// The container ID, 64 hexadecimal digits.
     pub id: String,
-    /// Without the leading slash.
+    /// The name, without the leading slash.
     pub name: String,
-    /// When it was made.
+    /// Creation time.
     pub created: i64,
     /// The image as the client named it.
     pub image: String,
-    /// The image as it was then.
+    /// The image ID at creation.
     pub image_id: String,
-    /// The request, completed from the image.
+    /// The requested configuration, merged with the image's defaults.
     pub config: ContainerConfig,
-    /// How it is to run.
+    /// Docker's `HostConfig`.
     pub host_config: HostConfig,
-    /// What that comes to.
+    /// The runtime spec resolved from both configurations.
     pub spec: Spec,
-    /// Its present or last run.
+    /// State of the current or last run.
     pub run: Run,
-    /// The networks that it is in, unless its network is none, the host's or another's.
+    /// Attached networks, unless the network mode is `none`, `host` or `container:`.
     #[serde(default = "own_bridge")]
     pub attachments: Vec<Attachment>,
-    /// Links of the engine's own network.
+    /// Legacy links on the default bridge.
     #[serde(default)]
     pub links: Vec<TargetAlias>,
 }
 
-/// The present or the last run.
+/// State of a container's current or last run.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Run {
-    /// Where it is in its life.
+    /// The lifecycle state.
     pub status: Status,
-    /// Its first process, as the host numbers it; 0 while there is none.
+    /// Host PID of the init process; 0 if not running.
     pub pid: i64,
-    /// That of the last run.
+    /// Exit code of the last run.
     pub exit_code: i64,
     /// Why the last start failed.
     pub error: String,
-    /// The kernel has ended a process of it for want of memory.
+    /// The OOM killer has killed one of the container's processes.
     pub oom_killed: bool,
-    /// When the run began.
+    /// Start time.
     pub started_at: i64,
-    /// When it ended.
+    /// Exit time.
     pub finished_at: i64,
-    /// Its place in the network while it runs (and until what it held is cleaned up).
+    /// Network state, from start until cleanup.
     pub place: Option<NetworkState>,
-    /// What was done to the host for it, so that it can be undone.
+    /// The steps applied to the host, kept so that they can be undone.
     pub(crate) plan: Option<Plan>,
-    /// How often it has been started again by its policy.
+    /// Number of restarts by the restart policy.
     #[serde(default)]
     pub restart_count: u64,
-    /// Somebody has stopped it.
+    /// The container was stopped manually.
     #[serde(default)]
     pub(crate) held: bool,
-    /// What its health check says, if it has one.
+    /// Health state, if the container has a health check.
     #[serde(default)]
     pub health: Option<Health>,
-    /// Its processes stand still.
+    /// The container's processes are frozen.
     #[serde(default)]
     pub paused: bool,
-    /// It was to be started. That it runs is recorded a moment later, when it may have been told already.
+    /// A start is in progress. `Running` is persisted shortly afterwards, possibly after the client got its response.
     #[serde(default)]
     pub(crate) launching: bool,
-    /// It is being removed with its volumes that have no name.
+    /// The removal in progress includes anonymous volumes.
     #[serde(default)]
     pub(crate) drops_volumes: bool,
-    /// When it began to be found, or not to be; 0 for the beginning of the run.
+    /// When the service discovery state last changed; 0 means at the start of the run.
     #[serde(default)]
     pub(crate) state_since: i64,
-    /// It is to be stopped when its connections have had their time. The next engine knows of no such wish.
+    /// The container is draining connections before a stop. Not persisted across engine restarts.
     #[serde(skip)]
     pub(crate) draining: bool,
-    /// Why it is not found although it is healthy.
+    /// Set while flap damping keeps the container out of service discovery.
     #[serde(skip)]
     pub(crate) damped: Option<Damped>,
 }
 
-/// It has come and gone too often.
+/// Why and since when a flapping container is suppressed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Damped {
     pub(crate) reason: String,
@@ -102,7 +102,7 @@ pub(crate) struct Damped {
 }
 
 impl Run {
-    /// It begins, with a health to be found out or without.
+    /// Resets the state for a new run.
     pub(crate) fn begin(&mut self, has_health_check: bool, pid: i64, started_at: i64) {
         self.status = Status::Running;
         self.launching = false;
@@ -126,11 +126,11 @@ pub enum Status {
     /// Never ran.
     #[default]
     Created,
-    /// Runs.
+    /// Currently running.
     Running,
-    /// Ran, and waits for its next start.
+    /// Exited and waiting to be restarted.
     Restarting,
-    /// Ran.
+    /// Has exited.
     Exited,
     /// Is being removed.
     Removing,
@@ -139,13 +139,13 @@ pub enum Status {
 }
 
 impl Status {
-    /// What clients call running: also while it waits for its next start.
+    /// Docker's `State.Running`, which is also true while restarting.
     #[must_use]
     pub fn counts_as_running(self) -> bool {
         matches!(self, Self::Running | Self::Restarting)
     }
 
-    /// As documents spell it.
+    /// The status as spelled in the API.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -162,19 +162,19 @@ impl Status {
 /// Address and ports of a running container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NetworkState {
-    /// Its first place: published ports lead there. None without a network.
+    /// The primary endpoint, which published ports forward to. `None` without a network.
     pub(crate) endpoint: Option<Address>,
     pub(crate) ports: Vec<PortMapping>,
-    /// Its places in other networks.
+    /// Endpoints on additional networks.
     #[serde(default)]
     pub(crate) more: Vec<Address>,
-    /// The containers that it is linked to.
+    /// Linked containers.
     #[serde(default)]
     pub(crate) links: Vec<LinkedHost>,
-    /// Ports of the services elsewhere that it is linked to.
+    /// Ports of linked remote services.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) services: Vec<ServicePort>,
-    /// The variables that tell of them.
+    /// Environment variables for the links.
     #[serde(default)]
     pub(crate) link_env: Vec<String>,
 }
@@ -182,24 +182,24 @@ pub struct NetworkState {
 /// An address in a network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Address {
-    /// The address itself.
+    /// The IPv4 address.
     pub address: Ipv4Addr,
-    /// The length of its subnet's prefix.
+    /// The subnet's prefix length.
     pub prefix_len: u8,
-    /// By which it gets out.
+    /// The default gateway.
     pub gateway: Ipv4Addr,
-    /// Its hardware address.
+    /// The MAC address.
     pub mac: String,
     /// The network, by id.
     #[serde(default = "own_network")]
     pub network: String,
-    /// Names this place.
+    /// The endpoint ID.
     #[serde(default)]
     pub endpoint_id: String,
-    /// What of it is on the host.
+    /// The endpoint's host-side configuration.
     #[serde(default)]
     pub endpoint: Option<Endpoint>,
-    /// Ports without an address of their own are published at this one of the host.
+    /// Default host address for published ports.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) host_ip: Option<Ipv4Addr>,
 }
@@ -209,14 +209,14 @@ fn own_network() -> String {
 }
 
 impl NetworkState {
-    /// All places, the first one first.
+    /// All endpoints, the primary one first.
     pub fn addresses(&self) -> impl Iterator<Item = &Address> {
         self.endpoint.iter().chain(&self.more)
     }
 }
 
 impl Address {
-    /// It is in the engine's own network.
+    /// Whether this address is on the default bridge.
     pub(crate) fn is_default_bridge(&self) -> bool {
         self.network == BRIDGE_NETWORK_ID
     }
@@ -226,25 +226,25 @@ impl Address {
         Some(self.endpoint.as_ref()?.ipv6.as_ref()?.address)
     }
 
-    /// The addresses of either kind.
+    /// The IPv4 and IPv6 addresses.
     pub(crate) fn all(&self) -> impl Iterator<Item = IpAddr> {
         let ipv6 = self.ipv6().map(IpAddr::V6);
         std::iter::once(IpAddr::V4(self.address)).chain(ipv6)
     }
 }
 
-/// A published port with the host port that it got.
+/// A published port and its assigned host port.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PortMapping {
-    /// The port inside.
+    /// The port in the container.
     pub container_port: u16,
     /// `tcp`, `udp` or `sctp`.
     pub protocol: String,
-    /// Where it is on the host.
+    /// The host address.
     pub host_ip: IpAddr,
-    /// The port there.
+    /// The host port.
     pub host_port: u16,
-    /// So many further ports are published in the same way, each at the next port of the host.
+    /// For a range: the number of further consecutive ports.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) more: u16,
 }
@@ -255,7 +255,7 @@ fn is_zero(number: &u16) -> bool {
 }
 
 impl PortMapping {
-    /// Each port inside, with its place on the host.
+    /// Each container port in the range, with its host address.
     pub(crate) fn each(&self) -> impl Iterator<Item = (u16, SocketAddr)> {
         (0..=self.more).map(move |offset| {
             let host_address = SocketAddr::new(self.host_ip, self.host_port.saturating_add(offset));
@@ -263,7 +263,7 @@ impl PortMapping {
         })
     }
 
-    /// One port of a row by itself, if it is in it.
+    /// The mapping of a single port, if it is in this range.
     fn for_port(&self, port: u16, protocol: &str) -> Option<Self> {
         let offset = port.checked_sub(self.container_port)?;
         (offset <= self.more && self.protocol == protocol).then(|| Self {
@@ -275,11 +275,11 @@ impl PortMapping {
     }
 }
 
-/// What waiting clients watch: the run as it changes.
+/// The run state that waiting clients subscribe to.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct RunState {
     pub(crate) running: bool,
-    /// How many runs have ended since the daemon began to watch.
+    /// Number of exits since the daemon started.
     pub(crate) exits: u64,
     pub(crate) exit_code: i64,
     pub(crate) removed: bool,
@@ -292,7 +292,7 @@ pub(crate) fn parse_port(text: &str) -> Option<(u16, &str)> {
 }
 
 impl Container {
-    /// Its state in the words of documents and filters.
+    /// The state as spelled in API responses and filters.
     #[must_use]
     pub fn state_name(&self) -> &'static str {
         if self.run.paused {
@@ -302,13 +302,13 @@ impl Container {
         }
     }
 
-    /// A run begins: nothing of the last one counts any more.
+    /// Starts a new run, resetting the previous run's state.
     pub(crate) fn begin_run(&mut self, pid: i64, started_at: i64) {
         let has_health_check = self.health_check().is_some();
         self.run.begin(has_health_check, pid, started_at);
     }
 
-    /// What events say about it: image, name and all labels.
+    /// Event attributes: image, name and all labels.
     #[must_use]
     pub fn attributes(&self) -> BTreeMap<String, String> {
         let mut attributes = self.config.labels.clone();
@@ -317,7 +317,7 @@ impl Container {
         attributes
     }
 
-    /// The names of its volumes, and whether they are anonymous.
+    /// The names of the container's volumes, and whether each is anonymous.
     pub(crate) fn volumes(&self) -> impl Iterator<Item = (&str, bool)> {
         self.spec.mounts.iter().filter_map(|mount| match &mount.source {
             MountSource::Volume(volume) => Some((volume.name.as_str(), volume.anonymous)),
@@ -325,7 +325,6 @@ impl Container {
         })
     }
 
-    /// The names of those that nobody has named.
     pub(crate) fn anonymous_volumes(&self) -> Vec<String> {
         let anonymous = self.volumes().filter(|(_, anonymous)| *anonymous);
         anonymous.map(|(name, _)| name.to_owned()).collect()
@@ -354,7 +353,7 @@ impl Container {
             .collect()
     }
 
-    /// The first address, if it runs and has one.
+    /// The primary address of a running container.
     pub(crate) fn address(&self) -> Option<&Address> {
         self.run
             .place

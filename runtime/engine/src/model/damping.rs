@@ -1,39 +1,40 @@
-//! What comes and goes stays out of the registrations for a while: others would be sent there and away again. Pure.
+//! Flap damping: keeps a flapping container out of service discovery for a while, so that clients are not
+//! bounced back and forth. No I/O.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// So many changes within [`FLAP_WINDOW`] are too many.
+/// This many changes within [`FLAP_WINDOW`] trigger damping.
 const FLAP_THRESHOLD: usize = 5;
 
-/// The time that they are counted in.
+/// The window in which changes are counted.
 const FLAP_WINDOW: Duration = Duration::from_secs(60);
 
-/// How long it stays out at first when its health changes; the next time twice as long.
+/// Initial hold-down time for flapping health; it doubles each time.
 const INITIAL_HOLD_DOWN: Duration = Duration::from_secs(30);
 
-/// How long it has to run at first when it ended so often. A run that lasts as long ends a series of failures, too.
+/// Initial uptime required of a crash-looping container. A run this long also ends a failure streak.
 const INITIAL_MIN_UPTIME: Duration = Duration::from_secs(10);
 
-/// The longest that it stays out, and how long it has to be quiet for the first time to count again.
+/// Maximum hold-down time, and the quiet period after which it resets to the initial value.
 const MAX_HOLD_DOWN: Duration = Duration::from_secs(600);
 
-/// The changes of one container.
+/// Flap damping state of one container.
 #[derive(Debug)]
 pub(crate) struct Damping {
     initial: Duration,
     changes: VecDeque<Instant>,
-    /// How long it stayed out the last time, and when that is over.
+    /// Length and end of the latest hold-down.
     last: Option<(Duration, Instant)>,
 }
 
 impl Damping {
-    /// For one that is healthy and ill by turns.
+    /// Damping for a container whose health flaps.
     pub(crate) fn for_health() -> Self {
         Self::new(INITIAL_HOLD_DOWN)
     }
 
-    /// For one that ends by itself and is started again.
+    /// Damping for a crash-looping container.
     pub(crate) fn for_exits() -> Self {
         Self::new(INITIAL_MIN_UPTIME)
     }
@@ -46,7 +47,7 @@ impl Damping {
         }
     }
 
-    /// It has changed. Says how long it stays out from now on, if that was once too often.
+    /// Records a change. Returns the hold-down time if it reaches the threshold.
     pub(crate) fn changed(&mut self, now: Instant) -> Option<Duration> {
         self.changes.retain(|change| now - *change < FLAP_WINDOW);
         self.changes.push_back(now);
@@ -62,7 +63,7 @@ impl Damping {
         Some(hold_down)
     }
 
-    /// The time that it stays out counts from now, if it is not over.
+    /// Restarts the hold-down timer if it is still running.
     pub(crate) fn restart_timer(&mut self, now: Instant) -> Option<Duration> {
         let (hold_down, until) = self.last.as_mut()?;
         (now < *until).then(|| {
@@ -71,18 +72,18 @@ impl Damping {
         })
     }
 
-    /// Whether the time that it stays out is over.
+    /// Whether the hold-down has expired.
     pub(crate) fn is_over(&self, now: Instant) -> bool {
         self.last.is_none_or(|(_, until)| now >= until)
     }
 }
 
-/// Why it is out.
+/// The reason shown for a container with flapping health.
 pub(crate) fn reason(until: &str) -> String {
     format!("its health changed {FLAP_THRESHOLD} times within a minute, it stays out until {until}")
 }
 
-/// Why one that ends again and again is out.
+/// The reason shown for a crash-looping container.
 pub(crate) fn crash_loop_reason(hold_down: Duration) -> String {
     let seconds = hold_down.as_secs();
     format!("it ended {FLAP_THRESHOLD} times within a minute, it stays out until it has run for {seconds}s")
@@ -97,7 +98,7 @@ mod tests {
         let start = Instant::now();
         let at = |seconds: u64| start + Duration::from_secs(seconds);
         let mut damping = Damping::for_health();
-        // When its health changed, and the rest in seconds that followed.
+        // Time of each health change, and the expected hold-down in seconds.
         for (second, expected) in [
             (0, None),
             (20, None),
@@ -138,7 +139,7 @@ mod tests {
         assert_eq!(damping.restart_timer(at(0)), None);
         let hold_downs: Vec<_> = (0..5).filter_map(|second| damping.changed(at(second))).collect();
         assert_eq!(hold_downs, [INITIAL_MIN_UPTIME]);
-        // It ends before the time is over, and later not.
+        // The first run exits too early; the second lasts long enough.
         for started in [6, 12] {
             assert_eq!(damping.restart_timer(at(started)), Some(INITIAL_MIN_UPTIME));
             assert!(!damping.is_over(at(started + 9)));

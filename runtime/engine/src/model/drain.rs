@@ -1,4 +1,4 @@
-//! How long a container that is stopped may go on for the connections that it has. Pure.
+//! How long a stopping container may keep serving its open connections. No I/O.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,17 +7,16 @@ use berth_wire::duration::nanoseconds;
 
 use crate::model::error::InvalidRequest;
 
-/// The label that says it.
+/// The label that sets the drain time.
 const LABEL: &str = "berth.drain";
 
-/// Whoever stops a container waits for it, and many clients give up in the end.
+/// Capped because `stop` blocks for this long, and many clients time out.
 const MAX_DRAIN_TIME: Duration = Duration::from_secs(600);
 
-/// States of a TCP connection in which one side may still wait for the other, as the kernel numbers them: ESTABLISHED,
-/// SYN_RECV, FIN_WAIT1, CLOSE_WAIT.
+/// TCP states that count as open, as numbered in `/proc/net/tcp`: ESTABLISHED, SYN_RECV, FIN_WAIT1, CLOSE_WAIT.
 const OPEN_STATES: [&str; 4] = ["01", "03", "04", "08"];
 
-/// The time that the labels of a container give; nothing without one.
+/// The drain time from a container's labels; zero if unset.
 pub(crate) fn drain_time(labels: &BTreeMap<String, String>) -> Result<Duration, InvalidRequest> {
     let Some(text) = labels.get(LABEL) else {
         return Ok(Duration::ZERO);
@@ -29,11 +28,11 @@ pub(crate) fn drain_time(labels: &BTreeMap<String, String>) -> Result<Duration, 
     time.ok_or_else(|| InvalidRequest::Setting {
         name: LABEL.to_owned(),
         value: text.clone(),
-        reason: "it is a length of time such as 5s, and at most 10m",
+        reason: "expected a duration such as 5s, and at most 10m",
     })
 }
 
-/// How many open connections to these ports a table has, as `/proc/PID/net/tcp` writes it.
+/// Counts the open connections to these ports in the text of `/proc/PID/net/tcp`.
 pub(crate) fn open_connections(table: &str, ports: &[u16]) -> usize {
     let open = table.lines().skip(1).filter(|line| {
         let mut columns = line.split_whitespace().skip(1);
@@ -74,7 +73,11 @@ mod tests {
                2: 0200000A:0050 0100000A:D5A4 06 00000000:00000000 03:00001770 00000000     0\n\
                3: 0200000A:0050 0100000A:D5A6 08 00000000:00000000 00:00000000 00000000     0\n\
                4: 0200000A:D5A6 0300000A:0050 01 00000000:00000000 00:00000000 00000000     0\n";
-        assert_eq!(open_connections(table, &[80]), 2, "those that others have opened");
+        assert_eq!(
+            open_connections(table, &[80]),
+            2,
+            "only inbound connections count"
+        );
         assert_eq!(open_connections(table, &[81]), 0);
         for cut in 0..table.len() {
             open_connections(&table[cut..], &[80]);

@@ -1,4 +1,4 @@
-//! Places of containers in networks: chosen for a start, added and taken away while they run.
+//! A container's network endpoints: allocated at start, added and removed while it runs.
 
 use berth_plan::{Endpoint, HostStep, Protocol, PublishedPort, port_steps};
 
@@ -8,8 +8,8 @@ use crate::model::network_failure::NetworkFailure;
 use crate::model::networks::Networks;
 
 impl Networks {
-    /// Reserves the addresses for a start, in the order of the interfaces: one that leads somewhere goes first. After a failure
-    /// none is reserved. `new_id` names each endpoint.
+    /// Allocates the endpoints for a start in interface order, non-internal networks first. Rolls back on
+    /// failure. `new_id` generates the endpoint IDs.
     pub(crate) fn allocate_endpoints(
         &mut self,
         container: &Container,
@@ -50,7 +50,7 @@ impl Networks {
 }
 
 impl Container {
-    /// What it wishes of a network that it is in.
+    /// The container's settings for a network it is attached to.
     pub(crate) fn attachment(&self, network: &str) -> Option<&Attachment> {
         self.attachments
             .iter()
@@ -62,13 +62,14 @@ impl Container {
         addresses.filter_map(|address| Some(address.endpoint.as_ref()?.interface.as_str()))
     }
 
-    /// One of its places leads everything that has no better route.
+    /// Whether one of the endpoints has the default route.
     pub(crate) fn is_routed(&self) -> bool {
         let mut endpoints = self.run.place.iter().flat_map(NetworkState::endpoints);
         endpoints.any(|endpoint| endpoint.routed)
     }
 
-    /// A running container has one more place; its end takes it back. The one that leads is the first.
+    /// Adds an endpoint to a running container and to its plan, for cleanup on exit. A routed endpoint
+    /// becomes the primary.
     pub(crate) fn add_endpoint(&mut self, address: Address) {
         if let (Some(plan), Some(endpoint)) = (&mut self.run.plan, &address.endpoint) {
             plan.host.push(HostStep::Join {
@@ -85,8 +86,8 @@ impl Container {
         }
     }
 
-    /// A running container has a place less. If that was the first, the first of the others that leads somewhere takes its
-    /// place, and no port leads to the container until it is led there.
+    /// Removes an endpoint from a running container. If it was the primary, the first routable one takes over
+    /// and the ports must be published again.
     pub(crate) fn remove_endpoint(&mut self, removed: &Address, is_routable: impl Fn(&str) -> bool) {
         let pair = removed.endpoint.as_ref().map(|endpoint| &endpoint.host_interface);
         let same = |endpoint: &Endpoint| pair == Some(&endpoint.host_interface);
@@ -131,7 +132,7 @@ impl Container {
         }
     }
 
-    /// Ports lead to the first place of a running container from now on; false when this is not its first place.
+    /// Records ports published on the primary endpoint; returns false if `endpoint_id` is not the primary.
     pub(crate) fn add_ports(&mut self, endpoint_id: &str, ports: &[PortMapping]) -> bool {
         let run = &mut self.run;
         let (Some(plan), Some(state)) = (&mut run.plan, &mut run.place) else {
@@ -150,7 +151,7 @@ impl Container {
     }
 }
 
-/// The ports as a plan has them.
+/// Converts port mappings to the plan's type.
 pub(crate) fn published(ports: &[PortMapping]) -> Vec<PublishedPort> {
     let one = |port: &PortMapping| PublishedPort {
         container_port: port.container_port,

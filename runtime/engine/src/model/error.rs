@@ -1,4 +1,4 @@
-//! Why an engine does not start, and why it refuses what is asked of it.
+//! Errors of engine startup and of requests.
 
 use std::io;
 use std::path::PathBuf;
@@ -13,48 +13,48 @@ use berth_wire::failure::chain;
 use crate::model::host_resources::{OtherEngine, SECOND_ENGINE_HINT};
 use crate::model::subnet::SubnetError;
 
-/// Why an engine does not start or stop.
+/// An error while starting or stopping the engine.
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
     /// The subnet cannot be used.
     #[error(transparent)]
     Subnet(#[from] SubnetError),
-    /// A registry cannot be understood.
+    /// An insecure-registry setting is invalid.
     #[error(transparent)]
     Registry(#[from] RegistryOptionsError),
-    /// A directory or file cannot be made or read.
+    /// A directory or file cannot be created or read.
     #[error("{path}: {action} failed", path = path.display())]
     Path {
-        /// Which.
+        /// The affected path.
         path: PathBuf,
-        /// What was tried.
+        /// The failed operation.
         action: &'static str,
-        /// Why it failed.
+        /// The underlying error.
         source: io::Error,
     },
-    /// Another engine has its data in this directory, or its containers' keeper.
+    /// Another engine has locked this data or keeper directory.
     #[error(
         "{} is in use by another berth{}: {SECOND_ENGINE_HINT}",
         .directory.display(),
         .process.map(|process| format!(" (process {process})")).unwrap_or_default()
     )]
     DirectoryInUse {
-        /// Which.
+        /// The locked directory.
         directory: PathBuf,
-        /// The process of the other one.
+        /// The other engine's PID.
         process: Option<u32>,
     },
-    /// Another engine has something of the host that this one was told to use.
+    /// Another engine owns a host resource that this one is configured to use.
     #[error("{resource} belongs to {by}: {advice}")]
     ResourceInUse {
-        /// What.
+        /// The resource.
         resource: String,
         /// The other engine.
         by: OtherEngine,
-        /// What helps.
+        /// How to resolve the conflict.
         advice: &'static str,
     },
-    /// A container runs whose files are somewhere else.
+    /// A running container belongs to another data directory.
     #[error(
         "container {id} still runs, and belongs to the data directory {path}: start the engine with that one to keep it or to stop it",
         path = path.display()
@@ -62,7 +62,7 @@ pub enum EngineError {
     ForeignContainer {
         /// The container.
         id: String,
-        /// The data directory that it is in.
+        /// The container's data directory.
         path: PathBuf,
     },
     /// The records cannot be used.
@@ -71,13 +71,13 @@ pub enum EngineError {
     /// The image store cannot be opened.
     #[error("image store")]
     Images(#[source] ImageError),
-    /// The host lacks something, or the keeper cannot be reached.
+    /// The host lacks a required feature, or the keeper is unreachable.
     #[error("container host")]
     Host(#[source] ExecError),
-    /// The thread of the event loop cannot be made.
+    /// The event loop thread cannot be spawned.
     #[error("event loop thread")]
     Thread(#[source] io::Error),
-    /// A piece of blocking work was lost.
+    /// A blocking task was cancelled by shutdown.
     #[error("the engine is shutting down")]
     Stopped,
 }
@@ -85,25 +85,26 @@ pub enum EngineError {
 /// Why the records on disk cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum RecordError {
-    /// The disk refuses.
+    /// An I/O error on the journal.
     #[error("{doing} {path}", path = path.display())]
     Journal {
-        /// What was tried.
+        /// The failed operation.
         doing: &'static str,
         /// The file.
         path: PathBuf,
-        /// Why it failed.
+        /// The underlying error.
         source: io::Error,
     },
     /// The records of an older berth cannot be read.
     #[error(
-        "the records of containers in {path} are damaged: move that directory away, and the engine starts without them; what runs goes on",
+        "the records of containers in {path} are damaged: move that directory away, and the engine starts \
+         without them; running containers keep running",
         path = path.display()
     )]
     Old {
         /// The directory.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: sled::Error,
     },
     /// The records were written by a newer berth.
@@ -111,28 +112,28 @@ pub enum RecordError {
         "the records of containers have version {found} and were written by a newer berth: start that one"
     )]
     Version {
-        /// What the records say.
+        /// The version on disk.
         found: String,
     },
-    /// The file with the version cannot be read or made.
+    /// The version file cannot be read or created.
     #[error("version file {path}", path = path.display())]
     VersionFile {
-        /// Which.
+        /// The version file.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
-    /// A record cannot be written as a document.
+    /// A record cannot be serialized to JSON.
     #[error("the record of {what} cannot be written")]
     Unwritable {
-        /// Whose.
+        /// The object that the record describes.
         what: String,
-        /// Why.
+        /// The underlying error.
         source: serde_json::Error,
     },
 }
 
-/// Why something that was asked for is refused, in Docker's words where it has some.
+/// Why a request failed. Messages match Docker's where it has one.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "each message says what it stands for")]
 pub enum Failure {
@@ -216,13 +217,13 @@ pub enum Failure {
     ExecAlreadyStarted { id: String, running: bool },
     #[error("Exec command {0} is not running")]
     ExecNotRunning(String),
-    #[error("too many processes have been added to containers, the limit is {0}")]
+    #[error("too many execs are running, the limit is {0}")]
     TooManyExecs(usize),
     #[error("{0}")]
     Plan(#[from] PlanError),
     #[error("{0}")]
     Image(#[from] ImageError),
-    /// A registry does not do what is asked for, in docker's words.
+    /// A registry request failed; worded as in Docker.
     #[error("{message}")]
     Registry {
         message: String,
@@ -242,7 +243,7 @@ pub enum Failure {
     Stopping,
 }
 
-/// What is wrong with what was asked for, in Docker's words.
+/// An invalid option in a request; worded as in Docker.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "each message says what it stands for")]
 pub enum InvalidRequest {
@@ -252,7 +253,7 @@ pub enum InvalidRequest {
     VolumeOptionMissing { name: String, option: &'static str },
     #[error("Cannot update container {id}: {reason}")]
     Update { id: String, reason: PlanError },
-    /// A label, or a variable that is read like one.
+    /// An invalid label or `SERVICE_*` variable.
     #[error("invalid {name}: {value:?}: {reason}")]
     Setting {
         name: String,
@@ -261,33 +262,33 @@ pub enum InvalidRequest {
     },
 }
 
-/// Why a container did not start, with the exit code that stands for it.
+/// Why a container failed to start. The kind determines the exit code.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{message}")]
 pub struct LaunchFailure {
-    /// What is told.
+    /// The message for the client.
     pub message: String,
-    /// What kind of failure it was.
+    /// The failure category.
     pub kind: LaunchFailureKind,
 }
 
-/// What kind of failure it was.
+/// The category of a launch failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LaunchFailureKind {
     /// The command does not exist.
     CommandNotFound,
     /// The command may not be executed.
     CommandNotExecutable,
-    /// What was asked for cannot be.
+    /// The requested configuration is invalid.
     BadRequest,
-    /// It does not go with what another container is doing.
+    /// The start conflicts with another container's state.
     Conflict,
     /// The host failed.
     Host,
 }
 
 impl LaunchFailureKind {
-    /// What `State.ExitCode` says after it.
+    /// The resulting `State.ExitCode`.
     pub(crate) fn exit_code(self) -> i64 {
         match self {
             Self::CommandNotFound => 127,

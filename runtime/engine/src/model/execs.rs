@@ -1,4 +1,4 @@
-//! Further processes in containers: what was asked for, and what became of it. Pure; the event loop owns it.
+//! Configuration and state of exec instances. No I/O; owned by the event loop.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -6,44 +6,44 @@ use std::sync::Arc;
 use berth_wire::docker::ExecConfig;
 use tokio::sync::watch;
 
-/// Execs that are remembered, of all containers. At the bound the oldest that does not run is forgotten; when all run, a
-/// new one is refused.
+/// Limit on execs across all containers. At the limit the oldest idle one is evicted; if all are running, a
+/// new one is rejected.
 pub(crate) const MAX_EXECS: usize = 2048;
 
-/// One exec, as it was asked for.
+/// An exec instance.
 #[derive(Debug)]
 pub struct Exec {
-    /// Its id, 64 hexadecimal digits.
+    /// The exec ID, 64 hexadecimal digits.
     pub id: String,
     /// The container.
     pub container_id: String,
-    /// As it was asked for.
+    /// The requested configuration.
     pub config: ExecConfig,
 }
 
-/// What changes of it.
+/// The mutable state of an exec.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ExecState {
-    /// It has been started once, which is all that can be done with it.
+    /// An exec can be started only once.
     pub(crate) was_started: bool,
-    /// Its process runs, or is about to.
+    /// The process is running or about to start.
     pub running: bool,
-    /// Its process, as the host numbers it; 0 while there is none.
+    /// Host PID; 0 if not running.
     pub pid: i64,
-    /// None until it has ended.
+    /// `None` until the process exits.
     pub exit_code: Option<i64>,
 }
 
-/// An exec, and its state as it changes.
+/// An exec and a subscription to its state.
 #[derive(Debug, Clone)]
 pub struct ExecHandle {
-    /// What was asked for.
+    /// The exec's ID and configuration.
     pub exec: Arc<Exec>,
-    /// What became of it.
+    /// The exec's live state.
     pub state: watch::Receiver<ExecState>,
 }
 
-/// All that are remembered.
+/// The table of exec instances.
 #[derive(Debug, Default)]
 pub(crate) struct Execs {
     by_id: BTreeMap<String, (Arc<Exec>, watch::Sender<ExecState>)>,
@@ -52,7 +52,7 @@ pub(crate) struct Execs {
 }
 
 impl Execs {
-    /// Remembers one; false when there are too many that run.
+    /// Adds an exec; returns false if too many are running.
     pub(crate) fn insert(&mut self, exec: Exec) -> bool {
         if self.by_id.len() >= MAX_EXECS {
             let idle = |id: &String| !self.by_id[id].1.borrow().running;
@@ -78,7 +78,7 @@ impl Execs {
         })
     }
 
-    /// Marks one as started; false when it has been before.
+    /// Marks an exec as started; returns false if it already was.
     pub(crate) fn begin(&self, id: &str) -> bool {
         self.by_id.get(id).is_some_and(|(_, state)| {
             state.send_if_modified(|state| {
@@ -92,7 +92,7 @@ impl Execs {
         })
     }
 
-    /// Its process runs, or has even ended.
+    /// Records the PID, unless the exec has already exited.
     pub(crate) fn started(&self, id: &str, pid: i64) {
         if let Some((_, state)) = self.by_id.get(id) {
             state.send_modify(|state| {
@@ -103,7 +103,7 @@ impl Execs {
         }
     }
 
-    /// It has ended. None when it is not known, or had ended before.
+    /// Records an exit. Returns `None` if the exec is unknown or had already exited.
     pub(crate) fn record_exit(&self, id: &str, exit_code: i64) -> Option<Arc<Exec>> {
         let (exec, state) = self.by_id.get(id)?;
         let first = state.send_if_modified(|state| {
@@ -119,7 +119,7 @@ impl Execs {
         first.then(|| Arc::clone(exec))
     }
 
-    /// Those that run in a container.
+    /// IDs of the execs running in a container.
     pub(crate) fn running_in(&self, container: &str) -> Vec<String> {
         let all = self.by_id.values();
         all.filter(|(exec, state)| exec.container_id == container && state.borrow().running)
@@ -127,13 +127,13 @@ impl Execs {
             .collect()
     }
 
-    /// Nobody will ask for it any more.
+    /// Removes an exec that is no longer needed.
     pub(crate) fn forget(&mut self, id: &str) {
         self.by_id.remove(id);
         self.order.retain(|known| known != id);
     }
 
-    /// The container is gone.
+    /// Removes all execs of a removed container.
     pub(crate) fn forget_container(&mut self, container: &str) {
         self.by_id.retain(|_, (exec, _)| exec.container_id != container);
         let known = &self.by_id;
@@ -162,7 +162,7 @@ mod tests {
         assert_eq!(execs.running_in("a"), ["1"]);
         assert_eq!(execs.find("1").expect("known").state.borrow().pid, 7);
         assert!(execs.record_exit("1", 3).is_some() && execs.record_exit("1", 4).is_none());
-        // The news of the start may be late.
+        // The start event may arrive after the exit.
         execs.started("1", 7);
         let known = execs.find("1").expect("known");
         let state = known.state.borrow();

@@ -1,4 +1,4 @@
-//! Health checks: what is to be run when, and what its results make of a container. Pure.
+//! Health check scheduling and status transitions. No I/O.
 
 use berth_wire::docker::{HealthConfig, HealthLogEntry, HealthState};
 use serde::{Deserialize, Serialize};
@@ -6,44 +6,44 @@ use serde::{Deserialize, Serialize};
 use crate::model::checks::{LabelChecks, Probe, shell_command};
 use crate::model::clock;
 
-/// Between two probes, in nanoseconds, unless the container says otherwise; Docker's.
+/// Docker's default probe interval, in nanoseconds.
 const DEFAULT_INTERVAL: i64 = 30_000_000_000;
 
-/// How long a probe may take; Docker's.
+/// Docker's default probe timeout, in nanoseconds.
 const DEFAULT_TIMEOUT: i64 = 30_000_000_000;
 
-/// Failures in a row that make a container unhealthy; Docker's.
+/// Docker's default number of consecutive failures before a container is unhealthy.
 const DEFAULT_RETRIES: i64 = 3;
 
-/// Results that are kept; Docker's number. The oldest goes first.
+/// Number of recent probe results kept, as in Docker.
 const MAX_LOG_ENTRIES: usize = 5;
 
-/// What is kept of a probe's output, in bytes; Docker's. The rest is thrown away.
+/// Probe output is truncated to this many bytes, as in Docker.
 pub(crate) const MAX_OUTPUT: usize = 4096;
 
-/// What a reason has of a probe's output, in characters.
+/// Limit on the probe output quoted in a registration's reason.
 const MAX_REASON_CHARS: usize = 200;
 
-/// The exit code of a probe that did not come to an end.
+/// Exit code recorded for a probe that did not finish.
 pub(crate) const NO_EXIT_CODE: i64 = -1;
 
-/// Between two probes of a check that labels or variables ask for; registrator's.
+/// Default interval of checks from labels or variables, as in registrator.
 const LABEL_CHECK_INTERVAL: i64 = 10_000_000_000;
 
-/// How long such a probe may take.
+/// Default timeout of checks from labels or variables.
 const LABEL_CHECK_TIMEOUT: i64 = 5_000_000_000;
 
-/// Failures in a row of such probes: one connection may get lost.
+/// Default retries of checks from labels or variables, tolerating one lost connection.
 const LABEL_CHECK_RETRIES: i64 = 2;
 
-/// The first look at a new container comes after so many nanoseconds, the next ones each after half of its age: it is found
-/// soon after it is ready.
+/// Delay of the first probe, in nanoseconds. Later startup probes wait half the container's age, so that it
+/// is registered soon after it is ready.
 const FIRST_PROBE_DELAY: i64 = 250_000_000;
 
-/// A check, completed. Times in nanoseconds.
+/// A health check with defaults applied. Durations are in nanoseconds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Check {
-    /// All have to succeed.
+    /// All probes must succeed.
     pub(crate) probes: Vec<Probe>,
     pub(crate) timeout: i64,
     interval: i64,
@@ -53,7 +53,7 @@ pub(crate) struct Check {
 }
 
 impl Check {
-    /// The image's or the client's, and those of labels and variables. None when there is nothing to check.
+    /// Merges Docker's `Healthcheck` with the checks from labels and variables. `None` if there are no probes.
     pub(crate) fn resolve(
         config: Option<&HealthConfig>,
         shell: Option<&[String]>,
@@ -89,7 +89,7 @@ impl Check {
         })
     }
 
-    /// Nanoseconds until the next probe of a container that has run for so long.
+    /// Nanoseconds until the next probe, given the container's uptime `age`.
     pub(crate) fn delay(&self, health: &Health, age: i64) -> i64 {
         if health.status != HealthStatus::Starting {
             return self.interval;
@@ -99,18 +99,18 @@ impl Check {
         } else {
             self.interval
         };
-        // Until the first regular probe; that is where failures begin to count.
+        // Probe more often until the first regular probe, from which on failures count.
         let soon = (self.interval - age).min(FIRST_PROBE_DELAY.max(age / 2));
         if soon > 0 { next.min(soon) } else { next }
     }
 
-    /// A failure at this age says only that the container is not ready.
+    /// Whether a failure at this uptime only means that the container is not ready yet.
     fn is_in_grace_period(&self, age: i64) -> bool {
         age < self.start_period.max(self.interval)
     }
 }
 
-/// What a health check of Docker's runs.
+/// The command of a Docker health check.
 fn command(config: &HealthConfig, shell: Option<&[String]>) -> Option<Vec<String>> {
     let (kind, args) = config.test.split_first()?;
     let command = match kind.as_str() {
@@ -121,7 +121,7 @@ fn command(config: &HealthConfig, shell: Option<&[String]>) -> Option<Vec<String
     Some(command).filter(|command| !command.is_empty())
 }
 
-/// The words of documents, events and filters.
+/// Health status, as in API responses, events and filters.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum HealthStatus {
@@ -130,12 +130,12 @@ pub enum HealthStatus {
     Starting,
     /// The last probe succeeded, or too few have failed since.
     Healthy,
-    /// Too many have failed in a row, or nothing is checked any more.
+    /// Too many consecutive probes failed, or checking has stopped.
     Unhealthy,
 }
 
 impl HealthStatus {
-    /// As documents and filters spell it.
+    /// The status as spelled in API responses and filters.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -145,7 +145,7 @@ impl HealthStatus {
         }
     }
 
-    /// As the list shows it.
+    /// The status as shown by `docker ps`.
     #[must_use]
     pub fn text(self) -> &'static str {
         match self {
@@ -156,7 +156,7 @@ impl HealthStatus {
     }
 }
 
-/// How one probe went. Times are nanoseconds since 1970.
+/// The result of one probe. Times are Unix nanoseconds.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ProbeResult {
     pub(crate) start: i64,
@@ -165,17 +165,17 @@ pub(crate) struct ProbeResult {
     pub(crate) output: String,
 }
 
-/// What is known of the health of a run.
+/// Health state of the current run.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Health {
-    /// What the probes have come to.
+    /// The current health status.
     pub status: HealthStatus,
     failing_streak: i64,
     log: Vec<ProbeResult>,
 }
 
 impl Health {
-    /// Takes the result of a probe that began when the container had run for so many nanoseconds; true when the status is another one now.
+    /// Records the result of a probe started at uptime `age` (nanoseconds). Returns whether the status changed.
     pub(crate) fn record(&mut self, check: &Check, result: ProbeResult, age: i64) -> bool {
         let before = self.status;
         let is_ignored = before == HealthStatus::Starting && check.is_in_grace_period(age);
@@ -195,7 +195,7 @@ impl Health {
         self.status != before
     }
 
-    /// Nothing is checked any more. Docker calls that unhealthy.
+    /// Checking has stopped, which Docker reports as unhealthy.
     pub(crate) fn stop(&mut self) {
         self.status = HealthStatus::Unhealthy;
     }
@@ -228,7 +228,7 @@ impl Health {
     }
 }
 
-/// What is said of a probe that took too long.
+/// The output recorded for a probe that timed out.
 pub(crate) fn timeout_message(timeout: i64, output: &str) -> String {
     let message = format!("Health check exceeded timeout ({})", format_duration(timeout));
     if output.is_empty() {
@@ -238,7 +238,7 @@ pub(crate) fn timeout_message(timeout: i64, output: &str) -> String {
     }
 }
 
-/// A span of time as Go writes it, in seconds or milliseconds.
+/// Formats a duration as Go does, to millisecond precision.
 pub(crate) fn format_duration(nanos: i64) -> String {
     let millis = nanos / 1_000_000;
     let (seconds, millis) = (millis / 1000, millis % 1000);
@@ -362,7 +362,7 @@ mod tests {
             );
             format!("{} {} {changed}", health.status.as_str(), health.failing_streak)
         };
-        assert_eq!(step(5, 1), "starting 0 false", "forgiven in its start period");
+        assert_eq!(step(5, 1), "starting 0 false", "ignored in the start period");
         assert_eq!(step(15, 1), "starting 1 false");
         assert_eq!(step(16, 0), "healthy 0 true");
         assert_eq!(step(17, 1), "healthy 1 false");

@@ -1,4 +1,4 @@
-//! What an engine has on its host, and what two engines cannot share.
+//! An engine's host resources, and conflict detection between engines.
 
 use std::fmt;
 
@@ -7,13 +7,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::subnet::Subnet;
 
-/// What has to be said for a second engine to start beside the first.
+/// Advice on the flags that a second engine on the same host needs.
 pub const SECOND_ENGINE_HINT: &str = "a second engine on this host needs a --data-dir, --run-dir, --socket, --bridge, --table and --cgroup-parent of its own";
 
-/// What has to be said for other addresses.
+/// Advice for a subnet conflict.
 pub(crate) const SUBNET_CONFLICT_HINT: &str = "choose other addresses with --subnet";
 
-/// What an engine has. It is written beside its keeper's socket, for other engines to read.
+/// The host resources that an engine uses. Stored next to its keeper's socket for other engines to read.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct HostResources {
@@ -25,7 +25,7 @@ pub(crate) struct HostResources {
     pub(crate) subnet: String,
 }
 
-/// Something that two engines would share, and what helps.
+/// A resource claimed by two engines, and how to resolve that.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ResourceConflict {
     pub(crate) resource: String,
@@ -33,8 +33,8 @@ pub(crate) struct ResourceConflict {
 }
 
 impl HostResources {
-    /// The first thing that another engine has, too. Bridges, tables and addresses are those of a network, control groups are the
-    /// host's. What is not known is no reason to refuse.
+    /// The first resource that `other` also uses. Bridges, tables and subnets conflict only within a network
+    /// namespace; cgroups are host-wide. Unknown values never conflict.
     pub(crate) fn conflict_with(&self, other: &Self, same_network: bool) -> Option<ResourceConflict> {
         let same = |kind: &str, own: &str, others: &str| {
             let (own, others) = (own.trim_matches('/'), others.trim_matches('/'));
@@ -67,14 +67,14 @@ impl HostResources {
     }
 }
 
-/// Another engine of the host, as far as it is known.
+/// Another engine on this host, for error messages.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct OtherEngine {
-    /// Its data directory; empty if nobody knows.
+    /// The data directory; empty if unknown.
     pub data_dir: String,
-    /// Its process.
+    /// The engine's PID.
     pub process: Option<u32>,
-    /// It has ended, and its containers run on.
+    /// The engine has exited, but its containers are still running.
     pub has_exited: bool,
 }
 
@@ -86,7 +86,9 @@ impl fmt::Display for OtherEngine {
             write!(formatter, "the engine with the data directory {}", self.data_dir)?;
         }
         match self.process {
-            _ if self.has_exited => formatter.write_str(", which has ended and whose containers run on"),
+            _ if self.has_exited => {
+                formatter.write_str(", which has exited but whose containers are still running")
+            }
             Some(process) => write!(formatter, " (process {process})"),
             None => Ok(()),
         }
@@ -125,10 +127,10 @@ mod tests {
         assert_eq!(conflict("b1", "t1", "/berth", "", true), group);
         let subnet = conflict("b1", "t1", "c1", "172.29.16.0/20", true);
         assert_eq!(subnet.as_deref(), Some("subnet 172.29.0.0/16"));
-        // In networks of their own they have only control groups in common.
+        // In separate network namespaces only cgroups can conflict.
         assert_eq!(conflict("berth0", "berth", "c1", "172.29.0.0/16", false), None);
         assert_eq!(conflict("berth0", "berth", "berth", "", false), group);
-        // An engine of which nothing is known.
+        // An engine with unknown resources.
         let second = resources("berth0", "berth", "berth", "172.29.0.0/16");
         assert_eq!(second.conflict_with(&HostResources::default(), true), None);
     }
@@ -144,7 +146,7 @@ mod tests {
         other.has_exited = true;
         assert_eq!(
             other.to_string(),
-            format!("{named}, which has ended and whose containers run on")
+            format!("{named}, which has exited but whose containers are still running")
         );
     }
 }

@@ -1,8 +1,8 @@
-//! Names of images, as containers have them.
+//! Matches containers' image references against the current image names.
 
 use crate::model::container::Container;
 
-/// Which image every name means now, to tell names that have moved on.
+/// The current name-to-image mapping, used to detect retagged images.
 #[derive(Debug, Default)]
 pub struct ImageNames {
     /// Full names (`repo:tag`) and the ids of their images.
@@ -10,7 +10,7 @@ pub struct ImageNames {
 }
 
 impl ImageNames {
-    /// The name to show for a container's image: its id once the name means another one.
+    /// The image to display for a container: its ID if the name now points to another image.
     #[must_use]
     pub fn display_name(&self, container: &Container) -> String {
         match self.by_name.get(&with_tag(&container.image)) {
@@ -19,7 +19,7 @@ impl ImageNames {
         }
     }
 
-    /// Whether a reference means the image of a container: by name, by id or by its beginning.
+    /// Whether a reference matches a container's image by name, ID or ID prefix.
     #[must_use]
     pub fn matches(&self, reference: &str, container: &Container) -> bool {
         let hex = container
@@ -33,7 +33,7 @@ impl ImageNames {
     }
 }
 
-/// A short name with its tag.
+/// Normalizes a reference to its short form, adding `:latest` if it has no tag.
 #[must_use]
 pub fn with_tag(reference: &str) -> String {
     let short = reference.strip_prefix("docker.io/").unwrap_or(reference);

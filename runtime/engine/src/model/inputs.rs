@@ -1,4 +1,4 @@
-//! What reaches the event loop: questions and changes with a place for the answer, and news of the host.
+//! Inputs of the event loop: client commands with reply channels, and events from the host.
 
 mod networks;
 
@@ -19,77 +19,77 @@ use crate::model::networks::Network;
 pub(crate) use networks::{NetworkCommand, NetworkInput};
 pub use networks::{NetworkRow, NetworkView};
 
-/// Where the answer to a command goes.
+/// The reply channel of a command.
 pub(crate) type Reply<T> = oneshot::Sender<Result<T, Failure>>;
 
-/// What clients ask of the event loop.
+/// A client request to the event loop.
 #[derive(Debug)]
 pub(crate) enum Command {
-    /// Make a container.
+    /// Create a container.
     Create {
         spec: Box<CreateSpec>,
         reply: Reply<Created>,
     },
-    /// Change the life of a container.
+    /// Apply a lifecycle operation to a container.
     Change {
         reference: String,
         change: Change,
         reply: Reply<Outcome>,
     },
-    /// Give another name.
+    /// Rename a container.
     Rename {
         reference: String,
         name: String,
         reply: Reply<()>,
     },
-    /// Give other limits, or another restart policy.
+    /// Update resource limits or the restart policy.
     Update {
         reference: String,
         changes: Box<HostConfig>,
         reply: Reply<()>,
     },
-    /// Take another host's part of the configuration before a start.
+    /// Replace the container's `HostConfig` before a start.
     Configure {
         reference: String,
         request: Box<CreateRequest>,
         moves: bool,
         reply: Reply<()>,
     },
-    /// Look at a container, and at its run as it changes.
+    /// Look up a container and subscribe to its run state.
     Find {
         reference: String,
         reply: Reply<ContainerSnapshot>,
     },
-    /// Look at all containers, newest first.
+    /// List all containers, newest first.
     List { reply: Reply<Vec<Arc<Container>>> },
-    /// About further processes in containers.
+    /// An exec command.
     Exec(ExecCommand),
-    /// About networks.
+    /// A network command.
     Network(NetworkCommand),
-    /// Take nothing more; the reply names the containers that run.
+    /// Stop accepting commands; replies with the running containers.
     Close { reply: Reply<Vec<String>> },
 }
 
-/// What clients ask about further processes in containers.
+/// A client request about execs.
 #[derive(Debug)]
 pub(crate) enum ExecCommand {
-    /// Make one; the reply is its id.
+    /// Create an exec; replies with its ID.
     Create {
         reference: String,
         config: Box<ExecConfig>,
         reply: Reply<String>,
     },
-    /// Start it, which can be done once.
+    /// Start an exec, which is possible only once.
     Start {
         id: String,
         start: ExecStart,
         reply: Reply<PendingExec>,
     },
-    /// Look at it.
+    /// Look up an exec.
     Find { id: String, reply: Reply<ExecHandle> },
 }
 
-/// An exec that is to be launched now.
+/// An exec that is ready to launch.
 #[derive(Debug)]
 pub(crate) struct PendingExec {
     pub(crate) container: Arc<Container>,
@@ -97,157 +97,157 @@ pub(crate) struct PendingExec {
     pub(crate) spec: ExecSpec,
 }
 
-/// A request to make a container, with the image that it names.
+/// A create request with its resolved image.
 #[derive(Debug)]
 pub(crate) struct CreateSpec {
     pub(crate) request: CreateRequest,
-    /// None: choose one.
+    /// Generated if `None`.
     pub(crate) name: Option<String>,
-    /// None: a random one.
+    /// Random if `None`.
     pub(crate) id: Option<String>,
     pub(crate) image_id: String,
     pub(crate) image: ImageConfig,
 }
 
-/// What a container has been given before it comes to this engine, so that it is the same on every host of a cluster.
+/// IDs assigned by the cluster, so that a container is identical on every host.
 #[derive(Debug, Clone, Default)]
 pub struct Identity {
-    /// Its id, 64 hexadecimal digits.
+    /// The container ID, 64 hexadecimal digits.
     pub id: Option<String>,
-    /// The id of its image, whatever the image's name means here.
+    /// The image ID, which overrides local resolution of the image name.
     pub image: Option<String>,
 }
 
-/// A made container.
+/// The result of creating a container.
 #[derive(Debug)]
 pub struct Created {
-    /// Its id.
+    /// The container ID.
     pub id: String,
-    /// What was left out, in Docker's words.
+    /// Warnings about ignored options, worded as in Docker.
     pub warnings: Vec<String>,
 }
 
-/// A found container.
+/// The result of looking up a container.
 #[derive(Debug, Clone)]
 pub struct ContainerSnapshot {
-    /// As it is now.
+    /// The container's record at the time of the lookup.
     pub container: Arc<Container>,
     pub(crate) run: watch::Receiver<RunState>,
-    /// Further processes that run in it.
+    /// IDs of the running execs.
     pub execs: Vec<String>,
 }
 
-/// What may be done with a container.
+/// A lifecycle operation on a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change {
-    /// Start it.
+    /// Start the container.
     Start,
-    /// The same because its policy has it run: after a failure it is tried again.
+    /// Start because of the restart policy; a failed start is retried.
     StartByPolicy,
-    /// Stop it; what is absent is the container's own choice.
+    /// Stop the container; unset fields default to its configuration.
     Stop {
-        /// The signal to begin with.
+        /// The stop signal.
         signal: Option<i32>,
-        /// How long it may take.
+        /// The time until `SIGKILL`.
         grace: Option<Grace>,
     },
-    /// Stop and start it.
+    /// Restart the container.
     Restart {
-        /// The signal to begin with.
+        /// The stop signal.
         signal: Option<i32>,
-        /// How long the stop may take.
+        /// The time until `SIGKILL`.
         grace: Option<Grace>,
     },
     /// Send a signal.
     Kill {
-        /// By its number.
+        /// The signal number.
         signal: i32,
     },
-    /// Stop its processes where they are.
+    /// Freeze the container's processes.
     Pause,
-    /// Let them go on.
+    /// Thaw the container's processes.
     Unpause,
-    /// Remove it, perhaps with its volumes that nobody has named.
+    /// Remove the container.
     Remove {
-        /// Also while it runs.
+        /// Kill the container if it is running.
         force: bool,
-        /// With those volumes.
+        /// Also remove its anonymous volumes.
         volumes: bool,
     },
 }
 
-/// Everything that reaches the event loop.
+/// An input of the event loop.
 #[derive(Debug)]
 pub(crate) enum Input {
     /// From a client.
     Command(Command),
-    /// From the keeper.
+    /// The keeper reports that a process has exited.
     Exited { id: String, exit: ProcessExit },
-    /// A launch knows what it will do to the host; it goes on when this is on record.
+    /// A launch has planned its host changes and waits until they are persisted.
     Planned {
         id: String,
         plan: Box<Plan>,
         ports: Vec<PortMapping>,
         recorded: std::sync::mpsc::SyncSender<Result<Recorded, RecordError>>,
     },
-    /// A launch is over.
+    /// A launch has finished.
     Launched {
         id: String,
         result: Result<Launched, LaunchFailure>,
     },
-    /// The launch of an exec is over; a failed one has an exit code that stands for it.
+    /// An exec's launch has finished, with a PID or a failure exit code.
     ExecLaunched { id: String, result: Result<i64, i64> },
-    /// The limits of a running container have been changed, or not.
+    /// The result of updating a running container's limits.
     LimitsChanged {
         id: String,
         result: Result<(), ExecError>,
         changes: Box<HostConfig>,
         reply: Reply<()>,
     },
-    /// A freezing is over.
+    /// The result of a freeze.
     Froze { id: String, ticket: Ticket, done: bool },
-    /// A thawing is over.
+    /// The result of a thaw.
     Thawed {
         id: String,
         ticket: Option<Ticket>,
         done: bool,
     },
-    /// What the host held of an ended run is gone.
+    /// An exited container's host resources have been released.
     Cleaned { id: String },
-    /// The networks of an ended run are gone.
+    /// An exited container's network endpoints have been removed.
     Disconnected { addresses: Vec<Address> },
-    /// About networks.
+    /// The result of a network operation.
     Network(NetworkInput),
-    /// The files of a container are out of sight, or not.
+    /// The result of renaming a container's directory for deletion.
     Hidden { id: String, done: bool },
-    /// Records have waited long enough for an answer that has them flushed.
+    /// The flush delay for unsaved records has expired.
     RecordsDue,
-    /// The wait before the next start is over.
+    /// The restart backoff has expired.
     RestartDue { id: String, number: u64 },
-    /// A grace time is over.
+    /// A stop timeout has expired.
     GraceOver { id: String, number: u64 },
-    /// A container was killed, as one of so many runs, and does not end; the reason in words.
+    /// A killed container has not exited; `exits` identifies the run.
     Stuck { id: String, exits: u64, reason: String },
-    /// The container whose run has ended, as one of so many, is to be back by now.
+    /// A restarting container's registration grace period has expired; `exits` identifies the run.
     ReturnOverdue { id: String, exits: u64 },
     /// A probe is due.
     ProbeDue { id: String, number: u64 },
-    /// A probe is over.
+    /// A health check has finished.
     Probed {
         id: String,
         number: u64,
         execs: Vec<String>,
         probed: ProbeResult,
     },
-    /// A container is out of the registrations, and its connections have had their time.
+    /// A container has been deregistered and its connections drained.
     Drained { id: String, number: u64 },
-    /// A container that has been ill too often has been out for its time.
+    /// A flapping container's hold-down has expired.
     DampingOver { id: String },
-    /// The end of the loop.
+    /// Stop the event loop.
     Halt,
 }
 
-/// A container as it is on record before its launch changes the host, and the networks of users that it is in.
+/// A container's record as persisted before its launch changes the host, and its user-defined networks.
 pub(crate) type Recorded = (Arc<Container>, Vec<Network>);
 
 /// A successful launch.
@@ -257,7 +257,7 @@ pub(crate) struct Launched {
     pub(crate) started_at: i64,
 }
 
-/// How a process ended.
+/// A process's exit status.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ProcessExit {
     pub(crate) code: i64,

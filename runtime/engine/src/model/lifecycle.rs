@@ -1,4 +1,4 @@
-//! The life of one container as a pure machine: inputs in, effects out, no clock, no IO.
+//! A container's lifecycle as a pure state machine: inputs in, effects out, no clock or I/O.
 //!
 //! ```text
 //!            Start                Launched            Exited
@@ -12,12 +12,13 @@
 //!   Erasing ◄───────────────────────────────────────────────────────┘ ── Erased ──► Gone
 //! ```
 //!
-//! A request carries a ticket, and every ticket is answered exactly once. Requests that have to wait (a start while the last run is
-//! still being cleaned up, the removal of a running container) wait inside the machine: a client that gives up leaves nothing half
-//! done, and two clients that ask for opposite things are served in order.
+//! Each request has a ticket that is completed exactly once. Requests that must wait (a start during cleanup,
+//! removal of a running container) are queued in the state machine, so a client disconnect leaves nothing
+//! half done and conflicting requests are served in order.
 //!
-//! Runs and waits are numbered. Timers are never cancelled: one that fires late carries the number of its run and does nothing. A flag
-//! for each timer would have to be reset on every way out of a phase, and one forgotten way would kill the next run.
+//! Runs and restart delays have generation numbers. Timers are never cancelled; a stale one is recognized by
+//! its number and ignored. Per-timer flags would need resetting on every transition, and one missed reset
+//! would kill the next run.
 
 mod drain;
 mod pause;
@@ -26,42 +27,42 @@ mod stuck;
 use crate::model::restart::{Policy, RestartState};
 use pause::PauseState;
 
-/// Names one waiting request; the event loop knows whom it belongs to.
+/// Identifies a pending request; the event loop maps it to a reply channel.
 pub(crate) type Ticket = u64;
 
-/// Where a container is.
+/// The state of the lifecycle state machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// Nothing of it exists on the host: made but not run, or run and cleaned up.
+    /// Holds no host resources: never started, or exited and cleaned up.
     Idle,
-    /// A launch is under way.
+    /// A launch is in progress.
     Starting,
     /// The process runs.
     Running,
-    /// The process has ended, what the host still holds of it is being undone.
+    /// The process has exited and its host resources are being released.
     Cleaning,
-    /// Cleaned up, and to be started again soon.
+    /// Cleaned up and waiting for the restart backoff.
     Waiting,
     /// Its files and records are being removed.
     Erasing,
-    /// Gone.
+    /// Removed.
     Gone,
 }
 
-/// What happens to a container.
+/// A request or event for the state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Input {
-    /// Start it.
+    /// Start the container.
     Start(Ticket),
-    /// The same because its policy has it run: after a failure it is tried again.
+    /// Start because of the restart policy; a failed start is retried.
     StartByPolicy(Ticket),
-    /// Stop it: the signal first, SIGKILL after the grace time; no grace time means to wait for ever.
+    /// Send the stop signal, then `SIGKILL` after the grace period, if it is finite.
     Stop {
         ticket: Ticket,
         signal: i32,
         grace: Grace,
     },
-    /// Stop it if it runs, then start it.
+    /// Stop the container if it is running, then start it.
     Restart {
         ticket: Ticket,
         signal: i32,
@@ -69,33 +70,33 @@ pub(crate) enum Input {
     },
     /// Send a signal.
     Kill { ticket: Ticket, signal: i32 },
-    /// Stop its processes where they are.
+    /// Freeze the container's processes.
     Pause(Ticket),
-    /// Let them go on.
+    /// Thaw the container's processes.
     Unpause(Ticket),
-    /// Remove it, `force` also while it runs.
+    /// Remove the container; `force` kills it if it is running.
     Remove { ticket: Ticket, force: bool },
-    /// The same request to stop or restart, but nothing is sent to what runs before `Drained`.
+    /// Wraps a stop or restart, deferring its signal until `Drained`.
     Drain(Box<Input>),
-    /// The run with this number is out of the registrations, and its connections have had their time.
+    /// The run with this number has been deregistered and its connections drained.
     Drained(u64),
     /// The launch succeeded.
     Launched,
     /// The launch failed and left nothing behind.
     LaunchFailed,
-    /// The process ended.
+    /// The process exited.
     Exited,
-    /// It was killed long ago and does not end.
+    /// The process was killed but has not exited in time.
     Stuck,
-    /// The freezing that a request asked for is over.
+    /// The result of a freeze.
     Froze { ticket: Ticket, done: bool },
-    /// A thawing is over.
+    /// The result of a thaw.
     Thawed { ticket: Option<Ticket>, done: bool },
-    /// A grace time of the run with this number is over.
+    /// The stop timeout of the run with this number has expired.
     GraceOver(u64),
-    /// What the host held of the ended process is gone.
+    /// The exited process's host resources have been released.
     Cleaned,
-    /// The wait with this number is over.
+    /// The restart backoff with this number has expired.
     RestartDue(u64),
     /// Files and records are gone.
     Erased,
@@ -103,47 +104,47 @@ pub(crate) enum Input {
     EraseFailed,
 }
 
-/// How long a stop waits before it kills.
+/// How long a stop waits before sending `SIGKILL`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Grace {
-    /// So many seconds.
+    /// This many seconds.
     Seconds(u64),
-    /// For ever.
+    /// Indefinitely.
     Endless,
 }
 
-/// What to do.
+/// An action for the event loop to perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Effect {
-    /// Launch the container; `Launched` or `LaunchFailed` comes back.
+    /// Launch the container; completes with `Launched` or `LaunchFailed`.
     Launch,
-    /// Take it out of the registrations and give its connections time; `Drained(number)` comes back.
+    /// Deregister the container and drain its connections; completes with `Drained(number)`.
     Drain(u64),
-    /// Send a signal to its first process.
+    /// Signal the container's init process.
     Signal(i32),
-    /// Send a signal to its first process and answer the request when it has been sent.
+    /// Signal the container's init process, then complete the request.
     Deliver { ticket: Ticket, signal: i32 },
-    /// Stop all its processes where they are; `Froze` comes back.
+    /// Freeze the container's cgroup; completes with `Froze`.
     Freeze(Ticket),
-    /// Let them go on; `Thawed` comes back.
+    /// Thaw the container's cgroup; completes with `Thawed`.
     Thaw(Option<Ticket>),
-    /// Call `GraceOver(number)` after so many seconds.
+    /// Schedule `GraceOver(number)`.
     ArmGrace { number: u64, seconds: u64 },
-    /// Call `RestartDue(number)` after so many milliseconds.
+    /// Schedule `RestartDue(number)`.
     ArmRestart { number: u64, milliseconds: u64 },
-    /// It is not started again after all.
+    /// The pending restart has been cancelled.
     CancelRestart,
-    /// Undo what the host holds of the run; `Cleaned` comes back.
+    /// Release the run's host resources; completes with `Cleaned`.
     Clean,
-    /// Remove files and records; `Erased` or `EraseFailed` comes back.
+    /// Remove files and records; completes with `Erased` or `EraseFailed`.
     Erase,
-    /// Answer a request.
+    /// Complete a request.
     Outcome(Ticket, Outcome),
-    /// Tell the world that a stop or restart is complete.
+    /// Publish a container event.
     Emit(LifecycleEvent),
 }
 
-/// Events that only the life cycle knows about.
+/// Container events that originate in the state machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LifecycleEvent {
     /// The process runs.
@@ -152,83 +153,81 @@ pub(crate) enum LifecycleEvent {
     Stopped,
     /// A request to restart has been fulfilled.
     Restarted,
-    /// Its processes stand still.
+    /// The container was frozen.
     Paused,
-    /// They go on.
+    /// The container was thawed.
     Unpaused,
 }
 
-/// How a request ended.
+/// The result of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// As asked.
+    /// Success.
     Done,
-    /// It was so already.
+    /// The container was already in the requested state.
     NotModified,
-    /// The launch failed; the reason is with the container.
+    /// The launch failed; the error is stored with the container.
     LaunchFailed,
-    /// It needs a running container.
+    /// The operation requires a running container.
     NotRunning,
-    /// It needs a stopped container.
+    /// The operation requires a stopped container.
     StillRunning,
-    /// It cannot be removed while it is paused.
+    /// A paused container cannot be removed.
     StillPaused,
-    /// Only what runs can be paused, or go on.
+    /// Only a running container can be paused or unpaused.
     MustRun,
-    /// It is paused already.
     AlreadyPaused,
-    /// It is not paused.
     NotPaused,
-    /// The kernel did not do it.
+    /// The cgroup freezer failed.
     FreezeFailed,
     /// The container is being removed.
     BeingRemoved,
     /// Files could not be removed.
     EraseFailed,
-    /// It was killed and does not end.
+    /// The container was killed but has not exited.
     Stuck,
 }
 
-/// The machine.
+/// The lifecycle state machine of one container.
 #[derive(Debug)]
 pub(crate) struct Lifecycle {
     phase: Phase,
     auto_remove: bool,
     /// Numbers the runs, so that a late `GraceOver` of an earlier one does no harm.
     run_number: u64,
-    /// The launch under way is (also) the second half of a restart.
+    /// The current launch completes a restart request.
     launch_is_restart: bool,
     restarts: RestartState,
-    /// The launch under way is the policy's, or follows the end of a run: after a failure it is for the policy to go on.
+    /// The current launch is a policy start or a restart, so the restart policy handles its failure.
     automatic: bool,
-    /// It is to be started when its run ends at last. Nobody waits for that any more.
+    /// Start the container once its stuck process finally exits. No client waits for this.
     restart_after_exit: bool,
-    /// Numbers the waits for the next start.
+    /// Generation number of the restart backoff timer.
     wait_number: u64,
     pending_starts: Vec<Ticket>,
     pending_stops: Vec<Ticket>,
     pending_restarts: Vec<Ticket>,
     pending_removals: Vec<Ticket>,
-    /// They have killed it between two runs.
+    /// Kill requests that arrived between two runs.
     pending_kills: Vec<Ticket>,
-    /// A signal for a process whose launch is still under way, or that still has connections.
+    /// Signals and grace periods deferred until the launch or drain completes.
     pending_signals: Vec<(i32, Option<u64>)>,
-    /// `Drained` is on its way.
+    /// A drain is in progress.
     draining: bool,
-    /// The request under way waits for that.
+    /// The request being handled must drain before it signals.
     drains_first: bool,
     pause_state: PauseState,
-    /// Somebody wants it to end while it is being frozen.
+    /// A stop or kill arrived during a freeze, so thaw as soon as that completes.
     thaw_wanted: bool,
 }
 
 impl Lifecycle {
-    /// A container that does not run.
+    /// A container that is not running.
     pub(crate) fn idle(auto_remove: bool) -> Self {
         Self::in_phase(Phase::Idle, auto_remove)
     }
 
-    /// A container that was found running.
+    /// A running container adopted at engine startup.
     pub(crate) fn running(auto_remove: bool) -> Self {
         Self::in_phase(Phase::Running, auto_remove)
     }
@@ -256,23 +255,23 @@ impl Lifecycle {
         }
     }
 
-    /// Numbers its runs and waits from here on.
+    /// Sets the initial generation number for runs and restart timers.
     pub(crate) fn number_from(&mut self, first: u64) {
         (self.run_number, self.wait_number) = (first, first);
     }
 
-    /// The same container with a policy, by which it has been started again so often.
+    /// Sets the restart policy and the restart count so far.
     pub(crate) fn with_policy(mut self, policy: Policy, restarted: u64) -> Self {
         self.restarts = RestartState::resumed(policy, restarted);
         self
     }
 
-    /// The series of its starts.
+    /// The restart policy's state.
     pub(crate) fn restarts(&mut self) -> &mut RestartState {
         &mut self.restarts
     }
 
-    /// Whether it is started again when its present run has ended.
+    /// Whether the container will be restarted after the current run.
     pub(crate) fn will_restart(&self) -> bool {
         let requested =
             !self.pending_starts.is_empty() || !self.pending_restarts.is_empty() || self.restart_after_exit;
@@ -280,17 +279,16 @@ impl Lifecycle {
         wanted && self.pending_removals.is_empty()
     }
 
-    /// This request waits for the removal.
+    /// Whether this ticket is a pending remove request.
     pub(crate) fn is_pending_removal(&self, ticket: Ticket) -> bool {
         self.pending_removals.contains(&ticket)
     }
 
-    /// Where it is.
     pub(crate) fn phase(&self) -> Phase {
         self.phase
     }
 
-    /// Takes one input.
+    /// Processes one input and returns the effects.
     pub(crate) fn step(&mut self, input: Input) -> Vec<Effect> {
         let mut effects = Vec::new();
         match input {
@@ -362,7 +360,7 @@ impl Lifecycle {
         effects.push(Effect::Launch);
     }
 
-    /// A launch that fulfils the waiting restarts; one asked for from now on gets a launch of its own.
+    /// Launches on behalf of the pending restarts; a later restart request gets its own launch.
     fn relaunch(&mut self, effects: &mut Vec<Effect>) {
         self.launch_is_restart = !self.pending_restarts.is_empty();
         self.pending_starts.append(&mut self.pending_restarts);
@@ -442,7 +440,7 @@ impl Lifecycle {
 
     fn kill(&mut self, ticket: Ticket, signal: i32, effects: &mut Vec<Effect>) {
         let is_terminating = TERMINATING_SIGNALS.contains(&signal);
-        // Clients see a container that is started again and again as one that runs.
+        // Clients see a restarting container as running.
         let is_between_runs = match self.phase {
             Phase::Waiting => true,
             Phase::Starting => self.automatic,
@@ -465,7 +463,8 @@ impl Lifecycle {
         }
     }
 
-    /// There is no process to send a signal to: whichever it is, the next process does not come, or gets it when it is there.
+    /// Handles a kill between runs: any signal cancels the pending restart or, if the launch has begun, is
+    /// delivered after it.
     fn kill_between_runs(&mut self, ticket: Ticket, signal: i32, effects: &mut Vec<Effect>) {
         if self.phase != Phase::Starting || TERMINATING_SIGNALS.contains(&signal) {
             self.restarts.mark_manually_stopped();
@@ -475,7 +474,7 @@ impl Lifecycle {
             Phase::Starting => {
                 self.pending_signals.push((signal, None));
                 if signal == SIGKILL {
-                    // Whoever removes it next must not find it running.
+                    // Reply only after the exit, so that a following `rm` does not find the container running.
                     return self.pending_kills.push(ticket);
                 }
             }
@@ -547,7 +546,7 @@ impl Lifecycle {
         complete_all(&mut self.pending_stops, Outcome::Done, effects);
         complete_all(&mut self.pending_kills, Outcome::Done, effects);
         if will_be_removed {
-            // Whoever hears of it finds it removed already.
+            // Remove first, so that the container is gone when the client sees the error.
             return self.erase(effects);
         }
         self.fail_pending_starts(effects);
@@ -561,7 +560,7 @@ impl Lifecycle {
                 self.reset_pause_state(effects);
                 effects.push(Effect::Clean);
             }
-            // The owner holds back an exit that overtakes the news of its launch.
+            // The event loop defers an exit that arrives before `Launched`.
             Phase::Starting
             | Phase::Idle
             | Phase::Cleaning
@@ -589,7 +588,7 @@ impl Lifecycle {
             || !self.pending_restarts.is_empty()
             || self.restart_after_exit
         {
-            // It ran, and whoever has it restarted wants it to run.
+            // A restart request means that the container should run, so let the policy retry a failed launch.
             self.automatic = self.restart_after_exit || !self.pending_restarts.is_empty();
             self.restart_after_exit = false;
             self.relaunch(effects);
@@ -598,7 +597,7 @@ impl Lifecycle {
         }
     }
 
-    /// Waits for the next start, if the policy wants one.
+    /// Schedules a restart if the policy calls for one.
     fn schedule_restart(&mut self, effects: &mut Vec<Effect>) -> bool {
         let Some(milliseconds) = self.restarts.next() else {
             return false;
@@ -630,7 +629,7 @@ impl Lifecycle {
         complete_all(&mut self.pending_removals, outcome, effects);
     }
 
-    /// Those that wait for a launch that has failed.
+    /// Fails all pending start and restart requests.
     fn fail_pending_starts(&mut self, effects: &mut Vec<Effect>) {
         complete_all(&mut self.pending_starts, Outcome::LaunchFailed, effects);
         complete_all(&mut self.pending_restarts, Outcome::LaunchFailed, effects);
@@ -639,7 +638,7 @@ impl Lifecycle {
 
 const SIGKILL: i32 = 9;
 
-/// INT, QUIT, KILL and TERM: whoever sends one wants the container to end, not to be started again.
+/// INT, QUIT, KILL and TERM: sending one also suspends the restart policy.
 const TERMINATING_SIGNALS: [i32; 4] = [2, 3, SIGKILL, 15];
 
 fn complete_all(tickets: &mut Vec<Ticket>, outcome: Outcome, effects: &mut Vec<Effect>) {

@@ -1,4 +1,4 @@
-//! Links of the engine's own network: what a container gets to know of another one when it starts.
+//! Legacy links on the default bridge: their hosts entries and environment variables.
 
 use std::net::Ipv4Addr;
 
@@ -8,18 +8,18 @@ use crate::model::attachments::TargetAlias;
 use crate::model::container::Container;
 use crate::model::services::LinkedService;
 
-/// Variables of the other container that are no news.
+/// The linked container's variables that are not passed on.
 const EXCLUDED_VARIABLES: [&str; 2] = ["HOME", "PATH"];
 
-/// Ports that have variables of their own; where there are more, their rows have: the kernel takes some 2 MiB of variables.
+/// Beyond this many ports only ranges get variables, since the kernel limits the environment to about 2 MiB.
 const MAX_INDIVIDUAL_PORTS: usize = 4096;
 
-/// What a link looks like in an inspect: `/db:/web/database`.
+/// A link as shown by inspect: `/db:/web/database`.
 pub(crate) fn inspect_format(target: &str, container_name: &str, link: &TargetAlias) -> String {
     format!("/{target}:/{container_name}/{}", link.alias)
 }
 
-/// The same for a service that runs elsewhere: the alias, and the name unless it is the alias.
+/// The hosts entry for a linked remote service: the alias, and the name if it differs.
 pub(crate) fn service_host(link: &TargetAlias, service: &LinkedService) -> LinkedHost {
     let mut names = link.alias.clone();
     if link.alias != link.target {
@@ -31,7 +31,7 @@ pub(crate) fn service_host(link: &TargetAlias, service: &LinkedService) -> Linke
     }
 }
 
-/// The line in the hosts file: the alias, the host name, and the name unless it is the alias.
+/// The hosts entry for a linked container: the alias, its hostname, and its name if that differs from the alias.
 pub(crate) fn host(link: &TargetAlias, target: &Container, address: Ipv4Addr) -> LinkedHost {
     let mut names = format!("{} {}", link.alias, target.spec.hostname);
     if link.alias != target.name {
@@ -40,7 +40,7 @@ pub(crate) fn host(link: &TargetAlias, target: &Container, address: Ipv4Addr) ->
     LinkedHost { address, names }
 }
 
-/// The variables that tell of a link, in Docker's form and order. The other one has these variables of its own.
+/// A link's environment variables, in Docker's format and order. `env` is the linked container's environment.
 pub(crate) fn environment(
     container_name: &str,
     link: &TargetAlias,
@@ -88,10 +88,10 @@ pub(crate) fn environment(
     variables
 }
 
-/// A port and its protocol. They come by number, TCP first: "tcp" is before "udp".
+/// A port and its protocol. Sorts by number, then TCP before UDP.
 type Port = (u16, String);
 
-/// Three and more ports of one protocol in a row: the first and the last of each.
+/// The first and last port of each range of three or more consecutive ports of one protocol.
 fn port_ranges(ports: &[Port]) -> Vec<(&Port, &Port)> {
     let mut found = Vec::new();
     let mut at = 0;

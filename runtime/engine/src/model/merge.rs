@@ -1,12 +1,12 @@
-//! What an inspect shows: the request completed from the image and by the daemon's own choices.
+//! Merges a create request with the image's and the daemon's defaults, as shown by inspect.
 
 use berth_plan::{MASKED_PATHS, READ_ONLY_PATHS};
 use berth_wire::docker::{ContainerConfig, CreateRequest, HealthConfig, HostConfig, ImageConfig, Words};
 
-/// Size of `/dev/shm` when nobody says otherwise; Docker's.
+/// Docker's default size of `/dev/shm`.
 const SHM_SIZE: i64 = 64 * 1024 * 1024;
 
-/// The container's part of the request with what the image adds.
+/// The request's `Config`, merged with the image's.
 pub(crate) fn config(request: &CreateRequest, image: &ImageConfig, id: &str) -> ContainerConfig {
     let mut config = request.config.clone();
     take_if_empty(&mut config.user, &image.user);
@@ -50,7 +50,7 @@ pub(crate) fn config(request: &CreateRequest, image: &ImageConfig, id: &str) -> 
     config
 }
 
-/// What the request leaves out of its health check is the image's.
+/// Fills unset health check fields from the image.
 fn healthcheck(requested: Option<HealthConfig>, image: Option<&HealthConfig>) -> Option<HealthConfig> {
     let (Some(mut requested), Some(image)) = (requested.clone(), image) else {
         return requested.or_else(|| image.cloned());
@@ -78,7 +78,7 @@ fn take_if_empty(requested: &mut String, image: &str) {
     }
 }
 
-/// The host's part of the request with the defaults that are in force.
+/// The request's `HostConfig`, with defaults applied.
 pub(crate) fn host_config(request: &CreateRequest) -> HostConfig {
     let mut host = request.host_config.clone();
     let fill = |text: &mut String, value: &str| {

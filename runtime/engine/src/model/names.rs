@@ -1,17 +1,17 @@
-//! Names and ids of containers: checking, choosing, finding.
+//! Validates, generates and looks up container names and IDs.
 
 use std::collections::BTreeMap;
 
-/// Why a reference names no single container.
+/// Why a reference does not resolve to exactly one container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum LookupError {
     /// Nothing has that id, name or id prefix.
     NotFound,
-    /// So many ids begin with it.
+    /// The prefix matches this many IDs.
     Ambiguous(usize),
 }
 
-/// Digits of an id that stand for it.
+/// Length of a short ID.
 pub const SHORT_ID_LEN: usize = 12;
 
 /// Names in use, each with the id of its container.
@@ -26,17 +26,16 @@ impl Names {
         self.by_name.get(name).map(String::as_str)
     }
 
-    /// Takes a name; the caller has seen that nobody holds it.
+    /// Reserves a name, which the caller has checked is free.
     pub(crate) fn reserve(&mut self, name: &str, id: &str) {
         self.by_name.insert(name.to_owned(), id.to_owned());
     }
 
-    /// Gives a name back.
     pub(crate) fn release(&mut self, name: &str) {
         self.by_name.remove(name);
     }
 
-    /// A free name of two words, made from random bits; a digit is added when the words are taken.
+    /// Generates a free `adjective_noun` name, appending a number on collision.
     pub(crate) fn generate(&self, random: u64) -> String {
         let combinations = u64::try_from(ADJECTIVES.len() * NOUNS.len()).unwrap_or(1);
         let pick = usize::try_from(random % combinations).unwrap_or(0);
@@ -54,7 +53,7 @@ impl Names {
             .unwrap_or(name)
     }
 
-    /// The id that a reference means: full id, then name, then a unique id prefix.
+    /// Resolves a reference: by full ID, then name, then unique ID prefix.
     pub(crate) fn find<'a>(
         &'a self,
         reference: &str,
@@ -99,7 +98,7 @@ pub(crate) fn is_valid(name: &str) -> bool {
 pub(crate) fn id_from(random: &[u8; 32]) -> String {
     use std::fmt::Write as _;
     random.iter().fold(String::with_capacity(64), |mut id, byte| {
-        write!(id, "{byte:02x}").expect("a string takes every write");
+        write!(id, "{byte:02x}").expect("writing to a String cannot fail");
         id
     })
 }

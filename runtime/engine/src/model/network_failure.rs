@@ -1,9 +1,9 @@
-//! Why something about a network is refused.
+//! Errors of network operations.
 
-/// Networks that users may have: each is an interface with rules of its own. More are refused.
+/// Limit on user-defined networks, since each needs an interface and firewall rules.
 pub(crate) const MAX_NETWORKS: usize = 512;
 
-/// Why something about a network is refused.
+/// Why a network operation failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "each message says what it stands for")]
 pub enum NetworkFailure {

@@ -1,4 +1,4 @@
-//! Networks: the engine's own bridge and those that users make. Pure: the host is changed elsewhere.
+//! The table of networks (the default bridge and user-defined ones) and their IPAM. No I/O.
 
 mod attachment;
 mod spec;
@@ -20,7 +20,7 @@ use crate::model::subnet::Subnet;
 pub(crate) use attachment::{attachments, normalize_pseudo_networks};
 pub(crate) use spec::{NetworkSpec, resolve_network};
 
-/// The network of a container without one, and that of the host, as lists show them.
+/// Names and IDs of the predefined `host` and `none` networks.
 pub const PSEUDO_NETWORKS: [(&str, &str); 2] = [
     (
         "host",
@@ -32,8 +32,7 @@ pub const PSEUDO_NETWORKS: [(&str, &str); 2] = [
     ),
 ];
 
-/// The name and the id of the predefined network without a bridge that a reference means: its name, or its id as lists
-/// print it, short or whole.
+/// Resolves a name, short ID or full ID to the `host` or `none` network.
 #[must_use]
 pub fn find_pseudo_network(reference: &str) -> Option<(&'static str, &'static str)> {
     PSEUDO_NETWORKS
@@ -41,7 +40,7 @@ pub fn find_pseudo_network(reference: &str) -> Option<(&'static str, &'static st
         .find(|(name, id)| reference == *name || reference.len() >= SHORT_ID_LEN && id.starts_with(reference))
 }
 
-/// Where subnets are taken from when nobody chooses one: Docker's pools, without the beginning, which is left to a dockerd beside.
+/// Docker's default address pools, minus the first subnet, which is left for a dockerd on the same host.
 const DEFAULT_POOLS: [AddressPool; 4] = [
     AddressPool::new([172, 18, 0, 0], 15, 16),
     AddressPool::new([172, 20, 0, 0], 14, 16),
@@ -49,66 +48,66 @@ const DEFAULT_POOLS: [AddressPool; 4] = [
     AddressPool::new([192, 168, 0, 0], 16, 20),
 ];
 
-/// The option with the longest packet of a network, in bytes, and what the kernel takes for a bridge.
+/// The MTU driver option, and the range that the kernel accepts for a bridge.
 const MTU_OPTION: &str = "com.docker.network.driver.mtu";
 pub(crate) const MTU_RANGE: std::ops::RangeInclusive<u32> = 68..=65535;
 
-/// The option with the address of the host that ports are published at.
+/// The driver option for the default host address of published ports.
 const HOST_BINDING_OPTION: &str = "com.docker.network.bridge.host_binding_ipv4";
 
-/// Characters of an interface's name; the kernel's limit.
+/// The kernel's length limit for interface names.
 const MAX_INTERFACE_NAME_LEN: usize = 15;
 
-/// The smallest subnet of the engine's own network that has an address for its name server: 254 addresses.
+/// The default bridge reserves an address for its DNS server only in a /24 or larger subnet.
 const MAX_PREFIX_LEN_FOR_DNS: u8 = 24;
 
-/// What the name of an interface keeps of the engine's bridge, so that it is seen whose it is.
+/// New bridges start with up to this many characters of the default bridge's name, to show which engine owns them.
 const INTERFACE_PREFIX_LEN: usize = 12;
 
 /// A network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Network {
-    /// Its id, 64 hexadecimal digits.
+    /// The network ID, 64 hexadecimal digits.
     pub id: String,
-    /// Its name.
+    /// The network name.
     pub name: String,
-    /// Nanoseconds since 1970.
+    /// Creation time, in Unix nanoseconds.
     pub created: i64,
-    /// Its labels.
+    /// The network's labels.
     pub labels: BTreeMap<String, String>,
-    /// Options of its driver.
+    /// Driver options.
     pub options: BTreeMap<String, String>,
-    /// Whether a Swarm's containers may join; it means nothing here.
+    /// Swarm's `Attachable` flag; stored but ignored.
     pub attachable: bool,
-    /// Nothing goes out of it or comes in.
+    /// No traffic enters or leaves the network.
     pub internal: bool,
-    /// What goes out has an address of the host.
+    /// Outbound traffic is NATed to a host address.
     pub(crate) masquerade: bool,
-    /// Its containers reach each other.
+    /// Inter-container communication (`enable_icc`) is allowed.
     pub(crate) connected: bool,
-    /// The interface.
+    /// Name of the bridge interface.
     pub(crate) bridge: String,
-    /// First address and length of the prefix.
+    /// Network address and prefix length.
     pub subnet: (Ipv4Addr, u8),
     /// The bridge's own address.
     pub gateway: Ipv4Addr,
-    /// The part of the subnet that addresses are given from.
+    /// The part of the subnet to allocate from (`--ip-range`).
     pub range: Option<(Ipv4Addr, u8)>,
-    /// Addresses that are somebody else's.
+    /// Auxiliary addresses, excluded from allocation.
     pub kept: BTreeMap<String, Ipv4Addr>,
-    /// Somebody chose the subnet.
+    /// The user specified the subnet.
     pub(crate) chosen: bool,
-    /// Its IPv6 part.
+    /// The IPv6 configuration.
     pub ipv6: Option<Network6>,
 }
 
 impl Network {
-    /// The longest packet that was asked for, in bytes.
+    /// The MTU set in the driver options.
     pub(crate) fn mtu(&self) -> Option<u32> {
         self.options.get(MTU_OPTION)?.parse().ok()
     }
 
-    /// The address of the host that ports are published at when nobody says where; none for all of them.
+    /// The default host address for published ports; `None` for all addresses.
     pub(crate) fn host_binding(&self) -> Option<Ipv4Addr> {
         let address: Ipv4Addr = self.options.get(HOST_BINDING_OPTION)?.parse().ok()?;
         (!address.is_unspecified()).then_some(address)
@@ -118,29 +117,29 @@ impl Network {
 /// The IPv6 part of a network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Network6 {
-    /// First address and length of the prefix.
+    /// Network address and prefix length.
     pub subnet: (Ipv6Addr, u8),
     /// The bridge's own address.
     pub gateway: Ipv6Addr,
-    /// The part of the subnet that addresses are given from.
+    /// The part of the subnet to allocate from (`--ip-range`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub range: Option<(Ipv6Addr, u8)>,
-    /// Addresses that are somebody else's.
+    /// Auxiliary addresses, excluded from allocation.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub kept: BTreeMap<String, Ipv6Addr>,
 }
 
-/// Places of a range that are looked at for a free one.
+/// How many addresses of an IPv6 range are scanned for a free one.
 const MAX_IPV6_CANDIDATES: u32 = 1 << 16;
 
-/// What happens with a network just now.
+/// A network's lifecycle state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NetworkPhase {
-    /// Its bridge is being made.
+    /// The bridge is being created.
     Creating,
-    /// It can be used.
+    /// The network is usable.
     Ready,
-    /// Its bridge is being removed.
+    /// The bridge is being removed.
     Removing,
 }
 
@@ -149,7 +148,7 @@ pub(crate) enum NetworkPhase {
 struct Entry {
     network: Network,
     pool: Pool,
-    /// The container and the place of each address that is in use.
+    /// The container and endpoint that hold each allocated address.
     owners: BTreeMap<IpAddr, Owner>,
     phase: NetworkPhase,
 }
@@ -169,7 +168,7 @@ pub(crate) struct Networks {
 }
 
 impl Entry {
-    /// A place of this container has the address: its last run may have it still, which is going away.
+    /// Whether this container holds the address, possibly from a previous run still being torn down.
     fn is_held_by(&self, address: IpAddr, container: &str) -> bool {
         let owner = self.owners.get(&address);
         owner.is_some_and(|owner| owner.container == container)
@@ -189,7 +188,7 @@ impl Network6 {
             && !self.kept.values().any(|kept| *kept == address)
     }
 
-    /// The first address of the range that is free; without a range the one that goes with an IPv4 address.
+    /// The first free address in the range or, without a range, the one at the same offset as the IPv4 address.
     fn choose(
         &self,
         subnet: (Ipv4Addr, u8),
@@ -214,7 +213,7 @@ impl Network {
         Pool::with_range(self.subnet, self.range, kept)
     }
 
-    /// The engine's own network.
+    /// The default bridge network.
     pub(crate) fn default_bridge(subnet: Subnet, bridge: &str) -> Self {
         Self {
             id: BRIDGE_NETWORK_ID.to_owned(),
@@ -242,8 +241,7 @@ impl Network {
         }
     }
 
-    /// The address in the engine's own network by which its containers ask for names: the last one. A subnet that is small
-    /// has none to spare.
+    /// The default bridge's DNS server address: the last usable one. `None` for small subnets and other networks.
     pub(crate) fn name_server(&self) -> Option<Ipv4Addr> {
         let (network, prefix_len) = self.subnet;
         let broadcast = u32::from(network) | u32::MAX.checked_shr(u32::from(prefix_len)).unwrap_or(0);
@@ -251,7 +249,7 @@ impl Network {
         spare.then(|| Ipv4Addr::from(broadcast - 1))
     }
 
-    /// Whether an address is one of its subnets'.
+    /// Whether an address is in one of the network's subnets.
     #[must_use]
     pub fn contains(&self, address: IpAddr) -> bool {
         match address {
@@ -263,7 +261,7 @@ impl Network {
         }
     }
 
-    /// It is the engine's own.
+    /// Whether this is the default bridge network.
     #[must_use]
     pub fn is_default_bridge(&self) -> bool {
         self.id == BRIDGE_NETWORK_ID
@@ -271,7 +269,7 @@ impl Network {
 }
 
 impl Networks {
-    /// The engine's own network and those that are on record.
+    /// Builds the table from the default bridge and the stored networks.
     pub(crate) fn new(default_bridge: Network, recorded: Vec<Network>) -> Self {
         let mut networks = Self {
             by_id: BTreeMap::new(),
@@ -284,7 +282,7 @@ impl Networks {
         networks
     }
 
-    /// The same with these pools for further networks, unless there are none.
+    /// Replaces the default address pools, unless `pools` is empty.
     pub(crate) fn with_pools(mut self, pools: &[AddressPool]) -> Self {
         if !pools.is_empty() {
             self.pools = pools.to_vec();
@@ -304,18 +302,17 @@ impl Networks {
         self.changes += 1;
     }
 
-    /// How often a network has come, gone or got ready.
+    /// A counter incremented whenever a network is added, removed or changes phase.
     pub(crate) fn changes(&self) -> u64 {
         self.changes
     }
 
-    /// Forgets a network.
+    /// Removes a network from the table.
     pub(crate) fn remove(&mut self, id: &str) -> Option<Network> {
         self.changes += 1;
         self.by_id.remove(id).map(|entry| entry.network)
     }
 
-    /// Says what happens with a network.
     pub(crate) fn set_phase(&mut self, id: &str, phase: NetworkPhase) {
         self.changes += 1;
         if let Some(entry) = self.by_id.get_mut(id) {
@@ -323,17 +320,16 @@ impl Networks {
         }
     }
 
-    /// There are more than the engine's own.
+    /// Whether any user-defined network exists.
     pub(crate) fn has_user_defined(&self) -> bool {
         self.by_id.len() > 1
     }
 
-    /// By its id.
     pub(crate) fn get(&self, id: &str) -> Option<&Network> {
         self.by_id.get(id).map(|entry| &entry.network)
     }
 
-    /// All that can be used, by name.
+    /// All usable networks, sorted by name.
     pub(crate) fn ready(&self) -> Vec<&Network> {
         let ready = self
             .by_id
@@ -344,7 +340,7 @@ impl Networks {
         all
     }
 
-    /// By full id, then by name, then by the beginning of its id.
+    /// Finds a network by full ID, then name, then ID prefix.
     pub(crate) fn find(&self, reference: &str) -> Result<&Network, NetworkFailure> {
         let ready = self.ready();
         let exact = ready.iter().find(|network| network.id == reference);
@@ -365,7 +361,7 @@ impl Networks {
         }
     }
 
-    /// Refuses a network that there is no room for.
+    /// Rejects a new network if its name is reserved or taken, or the limit is reached.
     pub(crate) fn check_new(&self, name: &str) -> Result<(), NetworkFailure> {
         if PSEUDO_NETWORKS.iter().any(|(pseudo, _)| *pseudo == name) || ["default", BRIDGE].contains(&name) {
             return Err(NetworkFailure::PredefinedName(name.to_owned()));
@@ -415,7 +411,7 @@ impl Networks {
         names.find(|name| !used(name)).unwrap_or_default()
     }
 
-    /// Takes an address for a container. The place has this id.
+    /// Allocates addresses for a container's new endpoint.
     pub(crate) fn allocate_endpoint(
         &mut self,
         attachment: &Attachment,
@@ -434,7 +430,7 @@ impl Networks {
                 return Err(NetworkFailure::NotInSubnet(address.to_string()));
             }
             Some(address) if entry.pool.reserve(address) => address,
-            // Its last run has it still: that is going away.
+            // Still held by the same container's previous run, which is being torn down.
             Some(address) if entry.is_held_by(address.into(), container) => address,
             Some(_) => return Err(NetworkFailure::AddressTaken),
             None => entry.pool.allocate().ok_or_else(|| NetworkFailure::Exhausted {
@@ -496,7 +492,7 @@ impl Networks {
         })
     }
 
-    /// Takes an address again that a running container has.
+    /// Marks the address of an adopted running container as allocated.
     pub(crate) fn reserve(&mut self, address: &Address, container: &str) {
         if let Some(entry) = self.by_id.get_mut(&address.network) {
             let owner = Owner {
@@ -510,7 +506,7 @@ impl Networks {
         }
     }
 
-    /// Gives an address back, unless another place of the same container has it by now.
+    /// Releases an address, unless a newer endpoint of the same container has taken it over.
     pub(crate) fn release(&mut self, address: &Address) {
         if let Some(entry) = self.by_id.get_mut(&address.network) {
             for ip in address.all() {
@@ -527,21 +523,21 @@ impl Networks {
     }
 }
 
-/// The IPv6 address that goes with an IPv4 address: the same place in its subnet.
+/// The IPv6 address at the same subnet offset as an IPv4 address.
 fn ipv6_at_same_offset(ipv6: &Network6, (network, _): (Ipv4Addr, u8), address: Ipv4Addr) -> Ipv6Addr {
     let offset = u32::from(address) - u32::from(network);
-    // At the end of all addresses it goes round, out of the subnet, and is refused.
+    // On overflow the address wraps out of the subnet and is rejected.
     let at = |offset: u128| Ipv6Addr::from(u128::from(ipv6.subnet.0).wrapping_add(offset));
     let candidate = at(u128::from(offset));
     if candidate == ipv6.gateway {
-        // The IPv4 gateway's place is free: it is no container's.
+        // Use the IPv4 gateway's offset, which no container has.
         at(1)
     } else {
         candidate
     }
 }
 
-/// An address without the bits of the host.
+/// Clears the host bits of an IPv6 address.
 pub(crate) fn masked6(address: Ipv6Addr, prefix_len: u8) -> Ipv6Addr {
     let mask = u128::MAX
         .checked_shl(128 - u32::from(prefix_len.min(128)))
@@ -549,14 +545,14 @@ pub(crate) fn masked6(address: Ipv6Addr, prefix_len: u8) -> Ipv6Addr {
     Ipv6Addr::from(u128::from(address) & mask)
 }
 
-/// The host's end of a pair: names have 15 characters at most. Every place has another, also in another run: the pair of
-/// the last one may still be going away.
+/// Host-side veth name, at most 15 characters. Unique per endpoint and run, since the previous run's pair may
+/// still exist.
 fn veth_name(container: &str, endpoint_id: &str) -> String {
     let digits = |text: &str, count: usize| text.chars().take(count).collect::<String>();
     format!("veth{}{}", digits(container, 5), digits(endpoint_id, 6))
 }
 
-/// The hardware address that goes with an IP address: locally administered, the same for the same address.
+/// Derives a stable, locally administered MAC address from an IP address.
 pub(crate) fn mac_of(address: Ipv4Addr) -> [u8; 6] {
     let [a, b, c, d] = address.octets();
     [0x02, 0x42, a, b, c, d]

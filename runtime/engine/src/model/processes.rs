@@ -1,4 +1,4 @@
-//! Processes as `ps` shows them: what the kernel says of each, and the columns that clients ask for.
+//! The process list for `top`: parses `/proc` and formats `ps` columns.
 
 mod format;
 
@@ -7,34 +7,34 @@ use std::collections::BTreeMap;
 pub(crate) use format::PsFormat;
 pub use format::PsFormatError;
 
-/// Ticks in a second of the kernel's process times.
+/// The unit of process times in `/proc` (`USER_HZ`).
 pub(crate) const TICKS_PER_SECOND: u64 = 100;
 
-/// Bytes in a page of the kernel's process sizes.
+/// The unit of the resident size in `/proc`.
 const PAGE_BYTES: u64 = 4096;
 
-/// The longest command line that is shown, in bytes; the rest is left out.
+/// Command lines are truncated to this many bytes.
 const MAX_COMMAND: usize = 64 * 1024;
 
-/// What the kernel says of a process. Times in ticks.
+/// A process as described by `/proc`. Times are in ticks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Process {
     pub(crate) pid: u32,
     parent: u32,
     name: String,
-    /// With its arguments; its name in brackets without any.
+    /// The command line, or the name in brackets if that is empty.
     command: String,
     state: char,
     session: i64,
     group: i64,
     terminal: u64,
-    /// The group in the foreground of its terminal.
+    /// The terminal's foreground process group.
     foreground: i64,
     cpu_time: u64,
     priority: i64,
     nice: i64,
     threads: u64,
-    /// Since the start of the host.
+    /// Start time, relative to boot.
     pub(crate) started: u64,
     /// Bytes.
     virtual_size: u64,
@@ -44,14 +44,14 @@ pub(crate) struct Process {
     locked: bool,
 }
 
-/// What is needed of the host to show processes.
+/// Host data needed to format processes.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Host {
     users: BTreeMap<u32, String>,
-    /// Seconds since 1970.
+    /// Boot time, in Unix seconds.
     booted: u64,
     now: u64,
-    /// Bytes.
+    /// Total memory, in bytes.
     memory: u64,
 }
 
@@ -76,7 +76,7 @@ fn users(passwd: &str) -> BTreeMap<u32, String> {
         let (name, uid) = (fields.next()?, fields.nth(1)?);
         Some((uid.parse().ok()?, name.to_owned()))
     };
-    // Of several names for a number the first one counts.
+    // If a UID has several names, the first wins.
     let mut users = BTreeMap::new();
     for (uid, name) in passwd.lines().filter_map(user) {
         users.entry(uid).or_insert(name);
@@ -85,7 +85,7 @@ fn users(passwd: &str) -> BTreeMap<u32, String> {
 }
 
 pub(crate) fn parse(stat: &str, status: &str, arguments: &[u8]) -> Option<Process> {
-    // The name may have blanks and brackets in it.
+    // The name may contain spaces and parentheses.
     let (head, rest) = stat.rsplit_once(')')?;
     let (pid, name) = head.split_once('(')?;
     let fields: Vec<&str> = rest.split_whitespace().collect();
@@ -127,13 +127,13 @@ pub(crate) fn parse(stat: &str, status: &str, arguments: &[u8]) -> Option<Proces
 }
 
 impl Process {
-    /// Seconds since its start.
+    /// Seconds since the process started.
     fn age(&self, host: &Host) -> u64 {
         host.now
             .saturating_sub(host.booted + self.started / TICKS_PER_SECOND)
     }
 
-    /// Thousandths of one CPU over its life.
+    /// Average CPU usage over the process's lifetime, in thousandths of a CPU.
     fn cpu_permille(&self, host: &Host) -> u64 {
         let lifetime = self.age(host).saturating_mul(TICKS_PER_SECOND);
         self.cpu_time
@@ -156,7 +156,7 @@ impl Process {
         }
     }
 
-    /// The letter of its state and the marks of `ps`.
+    /// The `STAT` column: the state letter and its flags.
     fn stat_flags(&self) -> String {
         let mut marks = self.state.to_string();
         let pid = i64::from(self.pid);

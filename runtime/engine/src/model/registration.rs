@@ -1,4 +1,4 @@
-//! What an announcer says of the list of containers that it was given.
+//! The announcer's acknowledgements of the engine's registration lists.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -7,33 +7,33 @@ use tokio::sync::watch;
 
 pub use berth_wire::registration::{InstanceState, RegisteredPort, Registration, Registrations};
 
-/// The list that an announcer has dealt with last; none without an announcer.
+/// The last list that the announcer processed; `None` without an announcer.
 pub(crate) type Confirmed = Option<AnnounceResult>;
 
-/// What an announcer has made of a list.
+/// The announcer's result for a registration list.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct AnnounceResult {
     pub(crate) registrations: Registrations,
-    /// The store did not answer: what is new in the list is not in there.
+    /// The store was unavailable, so the list's changes are not written.
     pub(crate) store_unavailable: bool,
-    /// Somebody has waited for the next list in vain.
+    /// A start has already timed out waiting for the next result.
     pub(crate) wait_timed_out: Arc<AtomicBool>,
 }
 
-/// Gives confirmations to announcers, one after the other.
+/// Hands out a [`Confirmation`] to each successive announcer.
 #[derive(Debug, Clone)]
 pub struct Confirmations(pub(crate) Arc<watch::Sender<Confirmed>>);
 
 impl Confirmations {
-    /// For the one announcer from now on.
+    /// Attaches the current announcer.
     #[must_use]
     pub fn begin(&self) -> Confirmation {
         Confirmation::new(Arc::clone(&self.0))
     }
 }
 
-/// By this an announcer says what it has carried out. As long as it is there, the stop of a container that is found waits for
-/// it, for a moment, and so does the answer to a start.
+/// Lets the announcer acknowledge registration lists. While it exists, starts and stops of registered
+/// containers briefly wait for that.
 #[derive(Debug)]
 pub struct Confirmation(Arc<watch::Sender<Confirmed>>);
 
@@ -43,12 +43,12 @@ impl Confirmation {
         Self(confirmed)
     }
 
-    /// The store has what this list has, and no more.
+    /// Reports that the store matches this list exactly.
     pub fn applied(&self, registrations: Registrations) {
         self.report(registrations, false);
     }
 
-    /// The store is away: nothing more can be done about this list now.
+    /// Reports that the list cannot be applied now because the store is unavailable.
     pub fn failed(&self, registrations: Registrations) {
         self.report(registrations, true);
     }

@@ -1,34 +1,34 @@
-//! Whether and when a container that has ended is started again. Pure.
+//! Restart policies and backoff. No I/O.
 
 use berth_wire::docker::RestartPolicy;
 
-/// The wait before the first start, in milliseconds; it doubles with each one.
+/// Initial restart delay; it doubles with each restart.
 const INITIAL_DELAY_MS: u64 = 100;
 
-/// The longest wait, in milliseconds.
+/// Maximum restart delay.
 const MAX_DELAY_MS: u64 = 60_000;
 
-/// The same after a start that failed. That costs little, and what it failed of may be over soon: a full disk, a missing file.
+/// Maximum delay after a failed start. Retrying is cheap, and the cause (a full disk, a missing file) may clear soon.
 const MAX_START_RETRY_DELAY_MS: u64 = 15_000;
 
-/// The wait while the cluster does not let it start.
+/// Retry delay while the container is fenced.
 const FENCED_DELAY_MS: u64 = 2_000;
 
-/// A run of this length ends a series of failures, in nanoseconds.
+/// A run this long resets the backoff.
 const STABLE_RUN_NANOS: i64 = 10_000_000_000;
 
-/// What the user wants.
+/// A restart policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Policy {
     Never,
-    /// At most so often in a series; 0 is without a limit.
+    /// With the maximum retry count; 0 means unlimited.
     OnFailure(u64),
     Always,
     UnlessStopped,
 }
 
 impl Policy {
-    /// Names that do not exist have been refused.
+    /// Unknown policy names were already rejected.
     pub(crate) fn of(policy: &RestartPolicy) -> Self {
         match policy.name.as_str() {
             "always" => Self::Always,
@@ -38,7 +38,7 @@ impl Policy {
         }
     }
 
-    /// Whether a container that does not run is started with the engine.
+    /// Whether a stopped container is started at engine startup.
     pub(crate) fn starts_with_engine(
         self,
         manually_stopped: bool,
@@ -54,18 +54,17 @@ impl Policy {
     }
 }
 
-/// The series of starts of one container.
+/// Restart count and backoff of one container.
 #[derive(Debug)]
 pub(crate) struct RestartState {
     policy: Policy,
     count: u64,
     delay: u64,
-    /// Somebody has stopped it.
     manually_stopped: bool,
     failed: bool,
-    /// The last start came to nothing.
+    /// The last start failed before the process ran.
     start_failed: bool,
-    /// The cluster has ended the last run or refused the last start, which is not the container's failure.
+    /// Fencing killed the last run or blocked the last start, which does not count as the container's failure.
     fenced: bool,
 }
 
@@ -82,7 +81,7 @@ impl RestartState {
         }
     }
 
-    /// A series that goes on: it has been started again so often.
+    /// Resumes with an existing restart count.
     pub(crate) fn resumed(policy: Policy, count: u64) -> Self {
         Self {
             count,
@@ -90,17 +89,17 @@ impl RestartState {
         }
     }
 
-    /// Another policy, for what ends from now on.
+    /// Changes the policy for future exits.
     pub(crate) fn change_policy(&mut self, policy: Policy) {
         self.policy = policy;
     }
 
-    /// Somebody starts it: the series begins anew.
+    /// Resets the count and backoff on a manual start.
     pub(crate) fn reset(&mut self) {
         *self = Self::new(self.policy);
     }
 
-    /// Somebody stops it.
+    /// Suspends restarts after a manual stop.
     pub(crate) fn mark_manually_stopped(&mut self) {
         self.manually_stopped = true;
     }
@@ -109,12 +108,12 @@ impl RestartState {
         self.manually_stopped
     }
 
-    /// How often it has been started again.
+    /// The number of restarts so far.
     pub(crate) fn count(&self) -> u64 {
         self.count
     }
 
-    /// A run has ended, after so many nanoseconds.
+    /// Records an exit after a run of `duration` nanoseconds.
     pub(crate) fn record_exit(&mut self, exit_code: i64, duration: i64) {
         self.failed = exit_code != 0;
         self.start_failed = false;
@@ -123,7 +122,6 @@ impl RestartState {
         }
     }
 
-    /// A start has failed: there was no run.
     pub(crate) fn record_failed_start(&mut self) {
         self.failed = true;
         self.start_failed = true;
@@ -134,7 +132,6 @@ impl RestartState {
         self.fenced = fenced;
     }
 
-    /// Whether there is to be another start.
     pub(crate) fn should_restart(&self) -> bool {
         let wanted = match self.policy {
             Policy::Never => false,
@@ -144,7 +141,7 @@ impl RestartState {
         (wanted || self.fenced) && !self.manually_stopped
     }
 
-    /// The wait before the next start in milliseconds, if there is to be one.
+    /// The delay until the next restart in milliseconds, or `None` if there is no restart.
     pub(crate) fn next(&mut self) -> Option<u64> {
         if !self.should_restart() {
             return None;

@@ -1,4 +1,4 @@
-//! Services elsewhere that containers can be linked to. The engine does not know how they are found.
+//! The interface to remote services that containers can link to. Discovery is implemented outside the engine.
 
 use std::fmt::Debug;
 use std::net::Ipv4Addr;
@@ -11,22 +11,22 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::network_failure::NetworkFailure;
 
-/// Services that one container may be linked to; more are refused. Each has an address of its own.
+/// Limit on service links per container; each gets its own loopback address.
 const MAX_SERVICES: u8 = 64;
 
-/// Ports of a linked service, each with a socket of the engine; a service with more is refused.
+/// Limit on a linked service's ports, since each needs a socket in the engine.
 const MAX_PORTS: usize = 64;
 
-/// Whoever knows where services run.
+/// Discovers and proxies remote services.
 pub trait Services: Debug + Send + Sync {
-    /// Waits until it is known which there are, but not for long.
+    /// Waits briefly for the list of services to load.
     fn wait_until_loaded(&self) -> Pin<Box<dyn Future<Output = ()> + Send + '_>>;
 
-    /// The ports of a service, as its containers number them; none if there is no such service.
+    /// A service's container ports; empty if there is no such service.
     fn ports(&self, service: &str) -> Vec<(u16, Protocol)>;
 
-    /// Leads what comes on a socket to the service, until the future is dropped; each client takes one of the places. It is called in
-    /// the context of a Tokio runtime.
+    /// Proxies a socket to the service until the future is dropped; each client takes one of `slots`. Called
+    /// within a Tokio runtime.
     fn proxy(
         &self,
         port: ServicePort,
@@ -38,14 +38,14 @@ pub trait Services: Debug + Send + Sync {
 /// A service that a container is linked to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkedService {
-    /// Where the container finds it: an address of its own loopback interface.
+    /// The service's address on the container's loopback interface.
     pub address: Ipv4Addr,
-    /// The ports that it had when the container was made.
+    /// The service's ports when the container was created.
     pub ports: Vec<(u16, Protocol)>,
 }
 
 impl LinkedService {
-    /// One of several that a container is linked to, which are numbered from 0.
+    /// Creates the container's service link with the zero-based index `number`.
     pub(crate) fn new(number: usize, mut ports: Vec<(u16, Protocol)>) -> Result<Self, NetworkFailure> {
         let octet = u8::try_from(number + 1)
             .ok()
@@ -66,7 +66,7 @@ impl LinkedService {
         })
     }
 
-    /// Those that it had, and those that it has now.
+    /// The union of the stored and the current ports.
     pub(crate) fn all_ports(&self, now: Vec<(u16, Protocol)>) -> Vec<(u16, Protocol)> {
         let mut ports = now;
         ports.extend(&self.ports);

@@ -1,4 +1,4 @@
-//! The addresses of an engine's own bridge.
+//! The subnet of the default bridge.
 
 use std::fmt;
 use std::net::Ipv4Addr;
@@ -8,16 +8,16 @@ use std::str::FromStr;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("subnet {subnet:?}: {reason}")]
 pub struct SubnetError {
-    /// As it was written.
+    /// The subnet as given.
     pub subnet: String,
-    /// What is wrong with it.
+    /// Why it is invalid.
     pub reason: &'static str,
 }
 
-/// A checked IPv4 subnet with room for the gateway and one container at least.
+/// A validated IPv4 subnet with space for the gateway and at least one container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Subnet {
-    /// The first address.
+    /// The network address.
     pub network: Ipv4Addr,
     /// The length of the prefix, 8 to 29.
     pub prefix_len: u8,

@@ -1,9 +1,9 @@
-//! Changed options of a container: what a request leaves out stays as it is. Pure.
+//! Applies a container update request; omitted fields stay unchanged. No I/O.
 
 use berth_plan::PlanError;
 use berth_wire::docker::HostConfig;
 
-/// The options of a container with those of a request, where 0 and nothing mean "as it was".
+/// Merges an update into a `HostConfig`; zero and empty values mean unchanged.
 pub(crate) fn merged(old: &HostConfig, changes: &HostConfig) -> Result<HostConfig, PlanError> {
     let mut new = old.clone();
     let number = |own: &mut i64, changes: i64| {
@@ -28,7 +28,7 @@ pub(crate) fn merged(old: &HostConfig, changes: &HostConfig) -> Result<HostConfi
             own.clone_from(changes);
         }
     }
-    // 0 is none here, and absent is "as it was".
+    // For `PidsLimit`, 0 means unlimited and absent means unchanged.
     if let Some(limit) = changes.pids_limit {
         new.pids_limit = Some(limit.max(0));
     }

@@ -1,4 +1,4 @@
-//! Containers that start with the engine, in the order that compose projects ask for.
+//! Starts containers at engine startup, in Compose dependency order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,16 +12,17 @@ use crate::model::inputs::Change;
 use crate::model::start_gate::StartGate;
 use crate::service::handle::Handle;
 
-/// Longest wait for others: a service that does not become healthy must not keep the rest down, so they start then.
+/// After this long a container starts anyway, so that an unhealthy dependency cannot keep the rest down.
 const DEPENDENCY_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// How often it is looked at whether they are ready.
+/// How often dependencies are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Starts at the same time: one alone leaves the processors idle while it waits for disk and store.
+/// Starts run concurrently because each mostly waits for the disk and the store.
 const MAX_CONCURRENT_STARTS: usize = 4;
 
-/// Starts them, the oldest first; those that need others, or that the gate holds, wait for that and not for the rest.
+/// Starts the containers, oldest first. Those with dependencies or held by the `StartGate` wait independently
+/// of the rest.
 pub(crate) async fn start_all(handle: Handle, ids: Vec<String>, gate: Option<Arc<dyn StartGate>>) {
     let gate = gate.as_deref();
     let all = handle.list().await.unwrap_or_default();
@@ -45,7 +46,7 @@ pub(crate) async fn start_all(handle: Handle, ids: Vec<String>, gate: Option<Arc
         let dependents = all.iter().filter(|container| uses_others(container));
         let dependents: BTreeSet<&String> = dependents.map(|container| &container.id).collect();
         let unblocked: Vec<&String> = unblocked.into_iter().map(|(id, _)| id).collect();
-        // One that uses others begins a new batch, so the older ones run by then.
+        // A container with links or shared namespaces starts a new batch, so that older ones are running by then.
         for batch in unblocked.chunk_by(|_, next| !dependents.contains(next)) {
             let starts =
                 stream::iter(batch).for_each_concurrent(MAX_CONCURRENT_STARTS, |id| start(&handle, id, gate));
@@ -67,10 +68,7 @@ pub(crate) async fn start_all(handle: Handle, ids: Vec<String>, gate: Option<Arc
                 )
                 .await;
                 if met.is_err() {
-                    tracing::warn!(
-                        container = id,
-                        "what it needs is not ready: it starts all the same"
-                    );
+                    tracing::warn!(container = id, "dependencies are not ready; starting anyway");
                 }
             }
             start(handle, id, gate).await;
@@ -88,7 +86,7 @@ async fn start(handle: &Handle, id: &str, gate: Option<&dyn StartGate>) {
     }
 }
 
-/// Returns when the others are ready, or when the engine ends.
+/// Returns when the dependencies are met or the engine stops.
 async fn wait_for_dependencies(handle: &Handle, dependencies: &Dependencies, due: &BTreeSet<String>) {
     while let Ok(all) = handle.list().await {
         let all = all

@@ -1,4 +1,4 @@
-//! The addresses of an engine's own bridge: those that were asked for, or a subnet that the host does not use.
+//! Selects the default bridge's subnet: the configured one, or one that the host does not use.
 
 use std::collections::hash_map::DefaultHasher;
 use std::fs;
@@ -16,29 +16,29 @@ use crate::model::config::EngineConfig;
 use crate::model::error::EngineError;
 use crate::model::subnet::Subnet;
 
-/// Where the choice is kept, in the data directory.
+/// The file in the data directory that stores the selected subnet.
 const FILE: &str = "subnet";
 
-/// What engines had before they chose.
+/// The fixed subnet of older engine versions.
 const LEGACY_SUBNET: Subnet = Subnet {
     network: Ipv4Addr::new(172, 29, 0, 0),
     prefix_len: 16,
 };
 
-/// Where a new engine looks for a subnet, one after the other. Docker begins elsewhere. Each subnet has room for four times the
-/// containers that the kernel connects to one bridge.
+/// Pools that a new engine searches in order, avoiding Docker's first subnets. Each subnet has four times as
+/// many addresses as a Linux bridge has ports.
 const POOLS: [AddressPool; 2] = [
     AddressPool::new([172, 24, 0, 0], 13, 20),
     AddressPool::new([192, 168, 0, 0], 16, 20),
 ];
 
-/// Where hosts keep the number that no other host has.
+/// Locations of the machine ID.
 const MACHINE_ID_PATHS: [&str; 2] = ["/etc/machine-id", "/var/lib/dbus/machine-id"];
 
-/// Its length in hexadecimal digits. Before the first boot of a copied disk there is another word.
+/// Length of a machine ID in hexadecimal digits. Before a cloned disk's first boot the file holds a placeholder.
 const MACHINE_ID_LEN: usize = 32;
 
-/// The subnet of the engine with this configuration. Its data directory is there.
+/// The default bridge's subnet for this configuration. The data directory must exist.
 pub(crate) fn bridge_subnet(config: &EngineConfig) -> Result<Subnet, EngineError> {
     if let Some(requested) = &config.subnet {
         return Ok(requested.parse()?);
@@ -49,7 +49,7 @@ pub(crate) fn bridge_subnet(config: &EngineConfig) -> Result<Subnet, EngineError
         move |source| EngineError::Path { path, action, source }
     };
     let is_lost = match fs::read_to_string(&path) {
-        // A full disk or a power cut has taken it from an older berth: the bridge may tell.
+        // Older versions could leave the file empty after a full disk or power loss; try the existing bridge.
         Ok(stored) if stored.trim().is_empty() => true,
         Ok(stored) => return Ok(stored.trim().parse()?),
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed("reading")(error)),
@@ -69,8 +69,8 @@ pub(crate) fn bridge_subnet(config: &EngineConfig) -> Result<Subnet, EngineError
     Ok(chosen)
 }
 
-/// That of a bridge of this name which an engine has left, or the first free one from a place that is another on another host:
-/// addresses of containers travel, and should mean one container.
+/// Reuses an existing bridge's subnet, or picks the first free one from a host-specific offset, so that
+/// container addresses tend to be unique across hosts.
 fn first_subnet(config: &EngineConfig, is_lost: bool) -> Result<Subnet, EngineError> {
     let failed = |error: berth_exec::NetworkError| EngineError::Host(error.into());
     if let Some(existing) = subnet_of_bridge(&config.bridge).map_err(failed)? {
@@ -80,14 +80,14 @@ fn first_subnet(config: &EngineConfig, is_lost: bool) -> Result<Subnet, EngineEr
         });
     }
     let taken = taken_subnets().map_err(failed)?;
-    // Only those berths could lose it that took this one first, and had no pools.
+    // Only versions without pools, which preferred the legacy subnet, could lose the file.
     if is_lost && is_free(LEGACY_SUBNET, &taken) {
         return Ok(LEGACY_SUBNET);
     }
     let machine = MACHINE_ID_PATHS
         .iter()
         .find_map(|path| machine_id(&fs::read_to_string(path).ok()?));
-    // The choice is kept, so that any will do once.
+    // A random fallback is fine, because the result is saved.
     let start = start_offset(&machine.unwrap_or_else(new_id), &config.bridge);
     let pools = match &config.address_pools[..] {
         [] => &POOLS[..],
@@ -102,19 +102,20 @@ fn machine_id(text: &str) -> Option<String> {
     is_valid.then(|| id.to_owned())
 }
 
-/// Where to begin. Engines beside each other have bridges of other names: one that is away finds its subnet free again.
+/// The search offset. It includes the bridge name, so that a stopped engine's subnet is not taken by another
+/// engine on the host.
 fn start_offset(machine: &str, bridge: &str) -> u64 {
     let mut hasher = DefaultHasher::new();
     (machine, bridge).hash(&mut hasher);
     hasher.finish()
 }
 
-/// The first free one from this place on.
+/// The first free subnet at or after `start`.
 fn choose(pools: &[AddressPool], taken: &[UsedSubnet], start: u64) -> Subnet {
     let subnets = pools.iter().flat_map(|pool| pool.subnets(start));
     let mut subnets = subnets.map(|(network, prefix_len)| Subnet { network, prefix_len });
     let preferred = subnets.clone().next().unwrap_or(LEGACY_SUBNET);
-    // Where all are taken the usual one is as good as any, and is refused with the name of an interface that has it.
+    // If all are taken, return the first; it fails later with the name of the conflicting interface.
     subnets
         .find(|subnet| is_free(*subnet, taken))
         .unwrap_or(preferred)
@@ -150,7 +151,7 @@ mod tests {
         assert_eq!(chosen(&[], 128 + 17), "172.25.16.0/20");
         let vpn = taken([172, 24, 4, 7], 24);
         assert_eq!(chosen(&[vpn], 0), "172.24.16.0/20");
-        // After the last one comes the first.
+        // The search wraps around.
         assert_eq!(chosen(&[vpn, taken([172, 31, 0, 0], 16)], 127), "172.24.16.0/20");
         let old = taken([172, 29, 0, 1], 16);
         assert_eq!(chosen(&[old], 5 * 16 + 3), "172.30.0.0/20");

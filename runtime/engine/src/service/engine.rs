@@ -1,4 +1,4 @@
-//! Starting and stopping an engine: puts the parts together and takes them apart.
+//! Engine startup and shutdown.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -46,9 +46,9 @@ const BUILTIN: &str = "berth/hello:latest";
 /// What happens to running containers when the engine stops.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ShutdownMode {
-    /// They run on, and the next engine on the same directories adopts them.
+    /// Containers keep running, and the next engine on the same directories adopts them.
     KeepContainers,
-    /// They are stopped, and bridge, table and cgroups are removed.
+    /// Containers are stopped, and the bridge, nftables table and cgroups are removed.
     StopAndTeardown,
 }
 
@@ -59,12 +59,12 @@ pub struct Engine {
     registrations: watch::Receiver<Registrations>,
     confirmed: Arc<watch::Sender<Confirmed>>,
     event_loop: JoinHandle<()>,
-    /// Containers that run and are known to nobody.
+    /// Running containers that have no record.
     orphans: Vec<String>,
     _claims: Arc<Claims>,
 }
 
-/// What blocking preparation comes to.
+/// The result of the blocking part of startup.
 struct Prepared {
     event_loop: EventLoop,
     actions: Actions,
@@ -80,10 +80,10 @@ struct Prepared {
 }
 
 impl Engine {
-    /// Starts an engine: takes the directories, and adopts what runs.
+    /// Starts an engine: locks its directories and adopts running containers.
     ///
     /// # Errors
-    /// Whatever is missing, in use or unreadable, by name; nothing is left running then.
+    /// If a resource is missing, in use or unreadable. The error names it, and nothing is left running.
     pub async fn start(mut config: EngineConfig) -> Result<Self, EngineError> {
         config.check()?;
         config.data_dir = users::data_dir(&config);
@@ -93,7 +93,8 @@ impl Engine {
         let settings = config.clone();
         let prepared = tokio::task::spawn_blocking(move || {
             let mut prepared = prepare(&settings, runtime, weak)?;
-            // Before anybody can read the list: an announcer that found it empty would remove the keys of the adopted containers.
+            // Publish before the list has readers: an announcer that saw it empty would deregister the
+            // adopted containers.
             prepared.event_loop.publish_registrations();
             Ok::<_, EngineError>(prepared)
         });
@@ -127,31 +128,32 @@ impl Engine {
         })
     }
 
-    /// The way to everything that it does.
+    /// The handle for all engine operations.
     #[must_use]
     pub fn handle(&self) -> &EngineHandle {
         &self.handle
     }
 
-    /// All containers with ports that run or are started again, after every change.
+    /// Watches the registrations of running and restarting containers that have ports.
     #[must_use]
     pub fn registrations(&self) -> watch::Receiver<Registrations> {
         self.registrations.clone()
     }
 
-    /// The addresses of its containers.
+    /// A live map from IP address to container.
     #[must_use]
     pub fn container_addresses(&self) -> ContainerAddresses {
         self.handle.actions.shared.resolvers.container_addresses()
     }
 
-    /// For the announcer: by this it says what it has carried out.
+    /// The channel on which the announcer acknowledges registrations.
     #[must_use]
     pub fn confirmations(&self) -> Confirmations {
         Confirmations(Arc::clone(&self.confirmed))
     }
 
-    /// Takes nothing more, and stops the containers if the mode says so. Whoever waits for one of them hears of its end.
+    /// Stops accepting changes and, depending on `mode`, stops the containers. Clients waiting on them still
+    /// see the exits.
     pub async fn close(self, mode: ShutdownMode) -> ClosedEngine {
         let busy = self.handle.handle.close().await.unwrap_or_default();
         if mode == ShutdownMode::StopAndTeardown {
@@ -173,13 +175,13 @@ impl Engine {
     /// Stops the engine. Without a running container everything is torn down in either mode.
     ///
     /// # Errors
-    /// What of the host could not be removed.
+    /// If host resources cannot be removed.
     pub async fn shutdown(self, mode: ShutdownMode) -> Result<(), EngineError> {
         self.close(mode).await.finish().await
     }
 }
 
-/// An engine that takes nothing more. Questions are still answered.
+/// An engine that is shutting down and serves only reads.
 #[derive(Debug)]
 pub struct ClosedEngine {
     engine: Engine,
@@ -187,10 +189,10 @@ pub struct ClosedEngine {
 }
 
 impl ClosedEngine {
-    /// Ends it. Without a running container everything is torn down.
+    /// Completes the shutdown. If no container is running, all host resources are removed.
     ///
     /// # Errors
-    /// What of the host could not be removed.
+    /// If host resources cannot be removed.
     pub async fn finish(self) -> Result<(), EngineError> {
         let Engine {
             handle, event_loop, ..
@@ -242,7 +244,7 @@ async fn remove_all(handle: Handle, ids: Vec<String>) {
     }
 }
 
-/// With the image that every engine has. What it unpacks makes way for containers that start.
+/// Opens the image store with the built-in image. Unpacking pauses while containers start.
 fn open_images(config: &EngineConfig, starts: &Arc<StartTracker>) -> Result<ImageStore, ImageError> {
     let pauses: Arc<dyn UnpackThrottle> = Arc::<StartTracker>::clone(starts);
     let images = ImageStore::open(&config.data_dir.join("images"))?.with_throttle(pauses);
@@ -334,7 +336,7 @@ fn prepare(
     })
 }
 
-/// What was there before: the networks, and the containers that run on.
+/// Restores networks and adopts running containers from the previous engine.
 fn take_over(
     config: &EngineConfig,
     subnet: Subnet,
@@ -351,7 +353,7 @@ fn take_over(
     actions.start_bridge_resolver(&default_bridge);
     let mut networks = Networks::new(default_bridge, recorded).with_pools(&config.address_pools);
     let recovered = recover(records, adopted, actions, &mut networks)?;
-    // Somebody may have taken something away from containers while there was no engine.
+    // Repair host state that was removed while no engine was running.
     actions.shared.launcher.repair_networks();
     Ok((networks, recovered))
 }
@@ -384,7 +386,7 @@ fn open_launcher(
     let on_report = move |report: KeeperEvent| {
         let KeeperEvent::Exited { id, exit } = report;
         if let Some(inputs) = inputs.upgrade() {
-            // Blocks the reader of reports, and so the keeper's queue, while the loop is behind. Nothing is lost.
+            // If the event loop is behind, this applies backpressure to the keeper; no exit is lost.
             drop(inputs.blocking_send(Input::Exited {
                 id,
                 exit: actions::process_exit(&exit),

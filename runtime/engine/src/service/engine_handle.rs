@@ -1,5 +1,4 @@
-//! The engine's one door: what others may ask of it. A call is a question or a change; what goes with a change, its events
-//! included, is decided here.
+//! The engine's public API. Each call's side effects, including its events, are decided here.
 
 mod commit;
 mod containers;
@@ -41,23 +40,23 @@ pub use push::{PushEvent, PushRequest};
 pub use volumes::Volumes;
 pub use wait::{Condition, ExitWaiter};
 
-/// Tells how far a pull or push is. It ends when nobody hears of it any more.
+/// Sends a progress event. Fails, cancelling the operation, if the receiver is gone.
 pub(crate) async fn send_progress<T>(events: &mpsc::Sender<T>, event: T) -> Result<(), Failure> {
     events.send(event).await.map_err(|_| Failure::Stopping)
 }
 
-/// A cloneable way to everything that an engine does.
+/// A cloneable handle for all engine operations.
 #[derive(Debug, Clone)]
 pub struct EngineHandle {
     pub(crate) handle: Handle,
     pub(crate) actions: Actions,
     events: Arc<Events>,
-    /// Making a container reads an image, removing an image asks for its containers: never both at once.
+    /// Keeps container creation (read lock) from racing with image or volume removal (write lock).
     removal_lock: Arc<RwLock<()>>,
     data_dir: Arc<Path>,
     id: Arc<str>,
     registries: Registries,
-    /// Layers that are on their way here.
+    /// Layer downloads in progress.
     layers: Arc<LayerJobs>,
 }
 
@@ -81,37 +80,37 @@ impl EngineHandle {
         }
     }
 
-    /// Registries of images.
+    /// The registry client.
     #[must_use]
     pub fn registries(&self) -> &Registries {
         &self.registries
     }
 
-    /// What is known about the host.
+    /// The host's capabilities and resources.
     #[must_use]
     pub fn host_info(&self) -> &HostFeatures {
         self.handle.host_info()
     }
 
-    /// Where images, containers and records are.
+    /// The directory for images, containers and records.
     #[must_use]
     pub fn data_dir(&self) -> &Path {
         &self.data_dir
     }
 
-    /// The engine's own id, which no other engine has.
+    /// The engine's unique ID.
     #[must_use]
     pub fn id(&self) -> &str {
         &self.id
     }
 
-    /// What happened, and what happens.
+    /// Past and live events.
     #[must_use]
     pub fn events(&self) -> &Events {
         &self.events
     }
 
-    /// The places of clients that the engine itself passes on.
+    /// Connection slots of the engine's userland proxies.
     #[must_use]
     pub fn relay_slots(&self) -> &RelaySlots {
         self.actions.shared.relays.slots()
@@ -123,7 +122,7 @@ impl EngineHandle {
         Containers(self)
     }
 
-    /// Further processes in containers.
+    /// Exec instances.
     #[must_use]
     pub fn execs(&self) -> Execs<'_> {
         Execs(self)
@@ -155,7 +154,7 @@ impl EngineHandle {
             .publish(kind, action, id, attributes.collect::<BTreeMap<_, _>>());
     }
 
-    /// Nobody needed these things any more.
+    /// Emits a `prune` event.
     fn emit_pruned(&self, kind: &str, reclaimed: u64) {
         self.emit(kind, "prune", "", &[("reclaimed", &reclaimed.to_string())]);
     }

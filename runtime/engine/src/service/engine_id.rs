@@ -1,4 +1,4 @@
-//! The engine's own id: random, and the same for the life of its data directory.
+//! The engine ID: random, and stable for the life of the data directory.
 
 use std::fs;
 use std::io;
@@ -7,24 +7,24 @@ use std::path::Path;
 use crate::host::atomic_write::write_atomically;
 use crate::host::random::random_bytes;
 
-/// Where it is kept, in the data directory.
+/// The ID file in the data directory.
 const FILE: &str = "engine-id";
 
-/// The id, in the form of a UUID. Where it cannot be kept, on a full disk for example, it counts until the engine ends.
+/// Loads or creates the engine's UUID. If it cannot be saved, as on a full disk, it lasts only for this run.
 pub(crate) fn load_or_create_id(data_dir: &Path) -> String {
     let path = data_dir.join(FILE);
     match fs::read_to_string(&path) {
         Ok(stored) if is_id(stored.trim()) => return stored.trim().to_owned(),
-        Ok(_) => tracing::warn!(path = %path.display(), "this file held no id: the engine takes a new one"),
+        Ok(_) => tracing::warn!(path = %path.display(), "invalid engine ID file; generating a new ID"),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => {
-            tracing::warn!(path = %path.display(), %error, "the engine's id cannot be read: it takes another one until it ends");
+            tracing::warn!(path = %path.display(), %error, "cannot read the engine ID; using a temporary one");
             return new_id();
         }
     }
     let id = new_id();
     if let Err(error) = write_atomically(&path, format!("{id}\n").as_bytes()) {
-        tracing::warn!(path = %path.display(), %error, "the engine's id cannot be kept: it takes another one at its next start");
+        tracing::warn!(path = %path.display(), %error, "cannot save the engine ID; it will change at the next start");
     }
     id
 }

@@ -1,4 +1,4 @@
-//! The one owner of all containers: takes inputs one at a time, writes records, starts actions.
+//! The event loop that owns all containers: handles inputs one at a time, writes records and starts actions.
 //!
 //! ```text
 //!   requests, ends of processes, results of actions ──► input ──► life cycle ──► effects
@@ -7,9 +7,9 @@
 //!                            the input of the result ◄── action on a thread ◄──────┘
 //! ```
 //!
-//! Everything that takes time runs elsewhere and comes back as an input, so no request waits for another container. Locks around each
-//! container were the alternative: names, networks, links and ports belong to several containers at once, and every such change would
-//! need several locks in the right order.
+//! Slow work runs elsewhere and reports back as an input, so no request waits for another container.
+//! Per-container locks would not do: names, networks, links and ports span containers, so changes would need
+//! several locks in the right order.
 
 mod configure;
 mod create;
@@ -53,10 +53,10 @@ pub(crate) use entries::Entries;
 pub(crate) use registrations::Announced;
 pub(crate) use replies::PendingReplies;
 
-/// Inputs that share a flush of the records at most. An answer waits for those that come after it.
+/// Maximum number of inputs per group commit. A reply waits for the rest of its batch.
 const MAX_INPUTS_PER_FLUSH: usize = 64;
 
-/// What the loop owns.
+/// The event loop's state.
 #[derive(Debug)]
 pub(crate) struct EventLoop {
     pub(crate) containers: Entries,
@@ -67,18 +67,18 @@ pub(crate) struct EventLoop {
     pub(crate) actions: Actions,
     pub(crate) events: Arc<Events>,
     pub(crate) registrations: watch::Sender<Registrations>,
-    /// What an announcer has made of them.
+    /// The announcer's latest acknowledgement of the registrations.
     pub(crate) confirmed: watch::Receiver<Confirmed>,
     pub(crate) waiting: HashMap<Ticket, Reply<Outcome>>,
-    /// Those that the disk is waited for.
+    /// Replies waiting for the next fsync.
     pub(crate) pending_replies: PendingReplies,
     pub(crate) last_ticket: Ticket,
     pub(crate) closed: bool,
-    /// What the resolvers were told last.
+    /// The state last published to the DNS resolvers.
     pub(crate) dns_state: DnsState,
-    /// What the announcer was told last.
+    /// The state last published to the announcer.
     pub(crate) announced: Announced,
-    /// `RecordsDue` is on its way.
+    /// The `RecordsDue` timer is armed.
     pub(crate) records_due: bool,
 }
 
@@ -88,34 +88,34 @@ pub(crate) struct Entry {
     pub(crate) container: Arc<Container>,
     pub(crate) lifecycle: Lifecycle,
     pub(crate) run: watch::Sender<RunState>,
-    /// It waits to start with the engine.
+    /// The container is waiting for its start at engine startup.
     pub(crate) is_due: bool,
-    /// An exit that overtook the news of its launch.
+    /// An exit that arrived before `Launched`.
     pub(crate) early_exit: Option<ProcessExit>,
-    /// What its last launch failed of; whoever waits for that launch is told.
+    /// The kind of the last launch failure, for the clients waiting on that launch.
     pub(crate) failed: Option<LaunchFailureKind>,
-    /// Why it does not end, if it does not.
+    /// Why the killed container has not exited, if it is stuck.
     pub(crate) stuck_reason: String,
-    /// When its present run began. The wall clock may have jumped since.
+    /// Monotonic start time of the current run, unaffected by wall clock jumps.
     pub(crate) run_started: Instant,
-    /// How long it had run when its present probe began, in nanoseconds.
+    /// The container's uptime when the current probe started, in nanoseconds.
     pub(crate) probed_at: i64,
-    /// Numbers the probes of its health, so that late news of an earlier one does no harm.
+    /// Generation number of health probes, used to ignore stale results.
     pub(crate) probe_generation: u64,
-    /// Whoever removes it wants its volumes without a name to go as well.
+    /// The pending removal includes anonymous volumes.
     pub(crate) drops_volumes: bool,
-    /// Where it answered before the end of its run, while it is being started again.
+    /// The previous run's registration, kept while the container restarts.
     pub(crate) retained_registration: Option<Arc<Registration>>,
-    /// How often its health has changed.
+    /// Flap damping for health changes.
     pub(crate) damping: Damping,
-    /// How often it has ended by itself and was started again.
+    /// Flap damping for crash loops.
     pub(crate) exit_damping: Damping,
-    /// What was published of it last.
+    /// The last published registration.
     pub(crate) listed: Option<Arc<Registration>>,
 }
 
 impl Entry {
-    /// A container as it comes from the records.
+    /// Builds the entry from a container's record.
     pub(crate) fn new(container: Container) -> Self {
         let running = container.run.status == Status::Running;
         let auto_remove = container.host_config.auto_remove;
@@ -131,7 +131,7 @@ impl Entry {
         };
         let run = &container.run;
         let policy = Policy::of(&container.host_config.restart_policy);
-        // A series goes on in the next engine.
+        // The restart count survives an engine restart.
         let lifecycle = lifecycle.with_policy(policy, if running { run.restart_count } else { 0 });
         let drops_volumes = run.status == Status::Removing && run.drops_volumes;
         let state = RunState {
@@ -164,7 +164,7 @@ impl Entry {
         }
     }
 
-    /// How long its present run has gone on, in nanoseconds.
+    /// Uptime of the current run, in nanoseconds.
     pub(crate) fn age(&self) -> i64 {
         i64::try_from(self.run_started.elapsed().as_nanos()).unwrap_or(i64::MAX)
     }
@@ -194,11 +194,10 @@ impl EventLoop {
     fn final_flush(&mut self) {
         self.flush();
         if let Err(error) = self.records.sync() {
-            tracing::error!(%error, "the last records of containers could not be written");
+            tracing::error!(%error, "cannot save container state at shutdown");
         }
     }
 
-    /// Takes one input.
     pub(crate) fn handle_input(&mut self, input: Input) {
         match input {
             Input::Command(command) => self.command(command),
@@ -214,7 +213,7 @@ impl EventLoop {
                 recorded,
             } => {
                 let planned = self.planned(&id, *plan, ports);
-                // A launch that has given up needs no go-ahead.
+                // The launch may have been abandoned.
                 let _ = recorded.send(planned);
             }
             Input::Launched {
@@ -247,7 +246,7 @@ impl EventLoop {
                 self.records_due = false;
                 self.flush();
             }
-            // The next engine starts it.
+            // Leave the restart to the next engine.
             Input::RestartDue { .. } if self.closed => {}
             Input::RestartDue { id, number } => self.step(&id, lifecycle::Input::RestartDue(number)),
             Input::GraceOver { id, number } => self.step(&id, lifecycle::Input::GraceOver(number)),
@@ -267,7 +266,7 @@ impl EventLoop {
     }
 
     fn command(&mut self, command: Command) {
-        // A client that went away needs no answer.
+        // Send errors are ignored: the client may have disconnected.
         match command {
             Command::Create { spec, reply } => {
                 let created = self.create(*spec);
@@ -338,7 +337,7 @@ impl EventLoop {
         };
         let was_restarting = entry.container.run.status == Status::Restarting;
         change(Arc::make_mut(&mut entry.container));
-        // Docker has no event for the beginning or the end of the wait for a restart.
+        // Docker has no event for entering or leaving the `restarting` state.
         if was_restarting != (entry.container.run.status == Status::Restarting)
             && let Some(gate) = &self.actions.shared.gate
         {
@@ -352,14 +351,15 @@ impl EventLoop {
         self.records.save(&self.containers[id].container)
     }
 
-    /// The same for what the next engine finds out anyway, also after a power cut: no answer waits for the disk.
+    /// Like `update`, but no reply waits for the fsync. For state that the next engine can rediscover, even
+    /// after a power loss.
     fn update_without_sync(&mut self, id: &str, change: impl FnOnce(&mut Container)) {
         self.update_in_memory(id, change);
         let noted = self.records.save_without_sync(&self.containers[id].container);
         self.log_unsaved(id, noted);
     }
 
-    /// Changes a container as a client asks for, its record first: after a failure it is as it was.
+    /// Applies a client's change, writing the record first, so that a failure leaves the container unchanged.
     fn try_update(&mut self, id: &str, change: impl FnOnce(&mut Container)) -> Result<(), RecordError> {
         let Some(entry) = self.containers.get_mut(id) else {
             return Ok(());
@@ -374,7 +374,7 @@ impl EventLoop {
         Ok(())
     }
 
-    /// What has happened to a process cannot be refused: a record that cannot be written is reported and run past.
+    /// Process state changes cannot be rolled back, so a failed write is only logged.
     fn log_unsaved(&self, id: &str, saved: Result<(), RecordError>) {
         if let Err(error) = saved {
             tracing::error!(container = id, %error, "container record could not be written");
@@ -394,7 +394,7 @@ impl EventLoop {
         }
     }
 
-    /// What happens with the volumes of a container.
+    /// Emits an event for each of a container's volumes.
     fn emit_volumes(&self, container: &Container, action: &str) {
         for mount in &container.spec.mounts {
             let berth_plan::MountSource::Volume(volume) = &mount.source else {

@@ -1,4 +1,4 @@
-//! What happened lately, and those who want to hear of it.
+//! The event history and its subscribers.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -10,17 +10,17 @@ use tokio::sync::mpsc::error::TrySendError;
 
 use crate::model::clock;
 
-/// How many events are kept for `since`; Docker's number. The oldest goes first.
+/// Number of recent events kept for `since`, as in Docker.
 const HISTORY_LEN: usize = 256;
 
-/// How many events may wait for a listener that does not take them. Then it gets these and no more, and sees that its channel has
-/// ended. Events are shared by all listeners: at the bound they have some tens of megabytes.
+/// Queue limit per subscriber. On overflow the subscriber gets the queued events and then its channel closes.
+/// Events are shared, so full queues take some tens of megabytes in total.
 const MAX_QUEUED_EVENTS: usize = 65_536;
 
-/// Which events a listener wants.
+/// A subscriber's event filter.
 pub(crate) type EventFilter = Box<dyn Fn(&EventMessage) -> bool + Send>;
 
-/// Recent events, and the way to listeners. Nobody who publishes waits for one.
+/// Recent events and their subscribers. Publishing never blocks on a subscriber.
 #[derive(Debug, Default)]
 pub struct Events(Mutex<State>);
 
@@ -47,7 +47,7 @@ impl Events {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Publishes an event with the present time.
+    /// Publishes an event with the current time.
     pub(crate) fn publish(&self, kind: &str, action: &str, id: &str, attributes: BTreeMap<String, String>) {
         let event = Arc::new(message(kind, action, id, attributes, clock::now()));
         let mut state = self.state();
@@ -59,9 +59,7 @@ impl Events {
                 Ok(()) => true,
                 Err(TrySendError::Closed(_)) => false,
                 Err(TrySendError::Full(_)) => {
-                    tracing::warn!(
-                        "{MAX_QUEUED_EVENTS} events wait for a client that does not read them: it is cut off"
-                    );
+                    tracing::warn!("disconnecting a client with {MAX_QUEUED_EVENTS} unread events");
                     false
                 }
             }
@@ -72,7 +70,8 @@ impl Events {
         state.history.push_back(event);
     }
 
-    /// The kept events and all later ones, as far as they are wanted. The channel ends when its listener was too slow.
+    /// Returns the matching past events and a channel of future ones, which closes if the subscriber falls
+    /// too far behind.
     #[must_use]
     pub fn subscribe(
         &self,
@@ -86,7 +85,7 @@ impl Events {
         (history, receiver)
     }
 
-    /// How many listen.
+    /// The number of subscribers.
     #[must_use]
     pub fn listeners(&self) -> usize {
         let state = self.state();

@@ -1,4 +1,4 @@
-//! The way to the event loop: a handle that everybody may clone.
+//! Sends commands to the event loop.
 
 mod networks;
 
@@ -16,10 +16,10 @@ use crate::model::inputs::{
 };
 use crate::model::lifecycle::Outcome;
 
-/// Inputs waiting for the event loop. At the bound senders wait, so clients feel the load.
+/// Capacity of the event loop's input queue. When it is full, senders wait (backpressure).
 pub(crate) const INPUT_QUEUE_CAPACITY: usize = 1024;
 
-/// A cloneable way to the event loop.
+/// A cloneable handle to the event loop.
 #[derive(Debug, Clone)]
 pub(crate) struct Handle {
     inputs: mpsc::Sender<Input>,
@@ -31,7 +31,7 @@ impl Handle {
         Self { inputs, host_info }
     }
 
-    /// What is known about the host.
+    /// The host's capabilities and resources.
     pub(crate) fn host_info(&self) -> &HostFeatures {
         &self.host_info
     }
@@ -120,7 +120,7 @@ impl Handle {
         .await
     }
 
-    /// `moves`: the request says which networks and links.
+    /// `sets_networks`: the request also replaces the networks and links.
     pub(crate) async fn configure(
         &self,
         reference: &str,
@@ -140,9 +140,9 @@ impl Handle {
         self.call(|reply| Command::List { reply }).await
     }
 
-    /// Ends the loop; everything sent later is refused.
+    /// Stops the event loop; later commands fail.
     pub(crate) async fn halt(&self) {
-        // A loop that has ended already needs no telling.
+        // The event loop may have stopped already.
         drop(self.inputs.send(Input::Halt).await);
     }
 

@@ -1,4 +1,4 @@
-//! The containers and networks on disk: a JSON document each, in a journal, and a version file that guards their shape.
+//! Persists containers and networks as JSON documents in a journal, with a format version file.
 
 mod first_version;
 mod journal;
@@ -18,31 +18,31 @@ use crate::model::networks::Network;
 use journal::Journal;
 use line::{Key, Kind};
 
-/// The shape of the records. A berth that meets a later one refuses to start.
+/// The record format version. The engine refuses to start on a newer one.
 const VERSION: &str = "2";
 
-/// What is taken over from.
+/// The older format, which is migrated at startup.
 const FIRST_VERSION: &str = "1";
 
-/// The file that says it: text, so that a person and any later berth can read it.
+/// The version file; plain text, so that people and future versions can read it.
 pub(crate) const VERSION_FILE: &str = "version";
 
 /// The directory of the journal.
 const JOURNAL: &str = "journal";
 
-/// The records. The death of the engine takes nothing away that was written, and that of the host nothing that was there at the
-/// last [`Records::sync`].
+/// The persistent records. Every write survives an engine crash; writes before the last [`Records::sync`]
+/// also survive a host crash.
 #[derive(Debug)]
 pub(crate) struct Records {
     journal: Journal,
-    /// Somebody counts on what has been written since the last flush.
+    /// A write since the last fsync must be made durable.
     needs_sync: bool,
-    /// There were none before.
+    /// No records existed before this start.
     are_new: bool,
 }
 
 impl Records {
-    /// Takes or makes them in the engine's data directory.
+    /// Opens or creates the records in the data directory.
     pub(crate) fn open(data_dir: &Path) -> Result<Self, RecordError> {
         let path = data_dir.join(VERSION_FILE);
         let directory = data_dir.join(JOURNAL);
@@ -86,52 +86,52 @@ impl Records {
         Ok(containers)
     }
 
-    /// All networks that users made.
+    /// All user-defined networks.
     pub(crate) fn load_networks(&self) -> Result<Vec<Network>, RecordError> {
         self.read(Kind::Network)
     }
 
-    /// What cannot be understood stays on record for a berth that can, and keeps nobody from the rest.
+    /// Skips records that cannot be parsed, but keeps them for a version that can.
     fn read<T: DeserializeOwned>(&self, kind: Kind) -> Result<Vec<T>, RecordError> {
         let read = |(id, document): (String, Vec<u8>)| {
             let read = serde_json::from_slice(&document);
             read.inspect_err(
-                |error| tracing::error!(id, %error, "the record of a {kind} cannot be read: it is left out"),
+                |error| tracing::error!(id, %error, "the record of a {kind} cannot be read; skipping it"),
             )
             .ok()
         };
         Ok(self.journal.all(kind)?.into_iter().filter_map(read).collect())
     }
 
-    /// Whether a record tells of a container.
+    /// Whether a container has a record.
     pub(crate) fn has(&self, id: &str) -> bool {
         self.journal.has(&key(Kind::Container, id))
     }
 
-    /// The same of a network.
+    /// Whether a network has a record.
     pub(crate) fn has_network(&self, id: &str) -> bool {
         self.journal.has(&key(Kind::Network, id))
     }
 
-    /// Whether there were none when they were opened.
+    /// Whether no records existed before this start.
     pub(crate) fn are_new(&self) -> bool {
         self.are_new
     }
 
-    /// Writes a container that something has happened to. What cannot be written now is written with the next record.
+    /// Saves a state change that has already happened. A failed write is retried with the next one.
     pub(crate) fn save(&mut self, container: &Container) -> Result<(), RecordError> {
         self.needs_sync = true;
         self.save_without_sync(container)
     }
 
-    /// The same for what the next engine finds out anyway: nobody has to wait for the disk.
+    /// Like `save`, but requests no fsync. For state that the next engine can rediscover.
     pub(crate) fn save_without_sync(&mut self, container: &Container) -> Result<(), RecordError> {
         let document = document_of(Kind::Container, &container.id, container)?;
         self.journal
             .write(key(Kind::Container, &container.id), Some(document))
     }
 
-    /// Writes a container before something happens to it. After a failure nothing may.
+    /// Saves a change before it takes effect. On failure the caller must not apply it.
     pub(crate) fn try_save(&mut self, container: &Container) -> Result<(), RecordError> {
         let document = document_of(Kind::Container, &container.id, container)?;
         self.needs_sync = true;
@@ -139,32 +139,32 @@ impl Records {
             .try_write(key(Kind::Container, &container.id), document)
     }
 
-    /// Writes a network before it is made. After a failure it may not be.
+    /// Saves a network before it is created. On failure the caller must not create it.
     pub(crate) fn save_network(&mut self, network: &Network) -> Result<(), RecordError> {
         let document = document_of(Kind::Network, &network.id, network)?;
         self.needs_sync = true;
         self.journal.try_write(key(Kind::Network, &network.id), document)
     }
 
-    /// Forgets a network.
+    /// Deletes a network's record.
     pub(crate) fn remove_network(&mut self, id: &str) -> Result<(), RecordError> {
         self.needs_sync = true;
         self.journal.write(key(Kind::Network, id), None)
     }
 
-    /// Forgets a container.
+    /// Deletes a container's record.
     pub(crate) fn remove(&mut self, id: &str) -> Result<(), RecordError> {
         self.needs_sync = true;
         self.journal.write(key(Kind::Container, id), None)
     }
 
-    /// Whether somebody counts on what is not yet on the disk.
+    /// Whether there are writes that require an fsync.
     pub(crate) fn needs_sync(&self) -> bool {
         self.needs_sync
     }
 
-    /// Returns when all that was written is on the disk, with one flush for all of it. After a failure it is written again with
-    /// the next change; whoever counts on it now has to be told.
+    /// Makes all writes durable with one fsync. After a failure they are rewritten with the next change, but
+    /// waiting clients must get the error.
     pub(crate) fn sync(&mut self) -> Result<(), RecordError> {
         self.needs_sync = false;
         self.journal.sync()
@@ -182,7 +182,7 @@ fn document_of(kind: Kind, id: &str, record: &impl Serialize) -> Result<Vec<u8>,
     })
 }
 
-/// Has the records of version 1 in a new journal. Until the version file says so they are the ones that count.
+/// Migrates version 1 records to a new journal. They stay authoritative until the version file is updated.
 fn migrate(data_dir: &Path, directory: &Path) -> Result<Journal, RecordError> {
     let old = first_version::read(data_dir)?;
     match fs::remove_dir_all(directory) {
@@ -196,7 +196,10 @@ fn migrate(data_dir: &Path, directory: &Path) -> Result<Journal, RecordError> {
         Ok(()) | Err(_) => {}
     }
     let mut journal = Journal::open(directory)?;
-    tracing::info!(records = old.len(), "the records of containers get a new form");
+    tracing::info!(
+        records = old.len(),
+        "migrating container records to the new format"
+    );
     for (key, document) in old {
         journal.try_write(key, document)?;
     }
@@ -204,7 +207,7 @@ fn migrate(data_dir: &Path, directory: &Path) -> Result<Journal, RecordError> {
     Ok(journal)
 }
 
-/// What the version file says; none without one.
+/// Reads the version file; `None` if it is missing.
 fn version(path: &Path) -> Result<Option<String>, RecordError> {
     match fs::read_to_string(path) {
         Ok(found) => Ok(Some(found.trim().to_owned())),
@@ -216,7 +219,7 @@ fn version(path: &Path) -> Result<Option<String>, RecordError> {
     }
 }
 
-/// Characters of an unknown version that a message shows.
+/// How much of an unknown version string an error shows.
 const MAX_VERSION_CHARS: usize = 32;
 
 #[cfg(test)]
@@ -231,7 +234,7 @@ mod tests {
         records.journal.all(Kind::Network).expect("read")
     }
 
-    /// A data directory as berth made it at first.
+    /// Creates a version 1 data directory.
     fn old_directory(data_dir: &Path) {
         let database = sled::open(first_version::directory(data_dir)).expect("a database");
         let networks = database.open_tree("networks").expect("a tree");
@@ -259,9 +262,9 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let data_dir = directory.path();
         old_directory(data_dir);
-        // What a start on a full disk has left.
+        // Left by a start on a full disk.
         fs::write(data_dir.join("records/snap.00000000000000FF.generating"), "").expect("written");
-        // What an earlier start has begun and not finished.
+        // Left by an interrupted migration.
         let mut half = Journal::open(&data_dir.join(JOURNAL)).expect("opened");
         half.try_write(key(Kind::Network, "half"), network("half", "half"))
             .expect("written");

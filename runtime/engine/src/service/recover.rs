@@ -1,4 +1,4 @@
-//! What an engine finds when it starts: records, what the keeper still holds, and what became of the difference.
+//! Startup recovery: reconciles the records with the keeper's processes.
 
 use std::collections::BTreeMap;
 
@@ -16,20 +16,20 @@ use crate::model::restart::Policy;
 use crate::service::event_loop::Entry;
 use crate::service::records::Records;
 
-/// The state to begin with.
+/// The event loop's initial state.
 #[derive(Debug, Default)]
 pub(crate) struct Recovered {
     pub(crate) containers: BTreeMap<String, Entry>,
     pub(crate) names: Names,
-    /// Containers that must go: made to be removed after their end, or caught in the middle of a removal.
+    /// Containers to remove: auto-remove ones that exited, and interrupted removals.
     pub(crate) to_remove: Vec<String>,
-    /// Containers that their policy starts with the engine.
+    /// Containers to start at boot because of their restart policy.
     pub(crate) due: Vec<String>,
-    /// Containers that run and are known to nobody.
+    /// Running containers that have no record.
     pub(crate) orphans: Vec<String>,
 }
 
-/// Compares records and keeper. Runs before the event loop, may block.
+/// Reconciles the records with the keeper. Runs before the event loop; may block.
 pub(crate) fn recover(
     records: &mut Records,
     adopted: Vec<AdoptedContainer>,
@@ -45,7 +45,7 @@ pub(crate) fn recover(
     let is_keeper_new = actions.shared.launcher.has_new_keeper();
     for mut container in records.load()? {
         let before = container.run.clone();
-        // What has no plan on record cannot run: the keeper's word of it is a stray's.
+        // A container without a stored plan should not be running, so treat its process as a stray.
         let process = before.plan.as_ref().and_then(|_| adopted.remove(&container.id));
         if before.plan.is_some() {
             for (volume, _) in container.volumes() {
@@ -77,7 +77,7 @@ pub(crate) fn recover(
             changed = true;
         }
         if changed && let Err(error) = records.save(&container) {
-            // What runs needs its engine all the more when the disk is full. The record is owed.
+            // Do not fail startup on a full disk: running containers need the engine. The write is retried later.
             tracing::error!(container = container.id, %error, "container record could not be written");
         }
         let stopped = container.run.status != Status::Running;
@@ -95,7 +95,7 @@ pub(crate) fn recover(
         entry.is_due = recovered.due.last() == Some(&entry.container.id);
         recovered.containers.insert(entry.container.id.clone(), entry);
     }
-    // Those that no record tells of.
+    // Hidden directories that have no record.
     for id in removed {
         actions.erase(&id, false);
     }
@@ -103,7 +103,7 @@ pub(crate) fn recover(
     Ok(recovered)
 }
 
-/// Whether a container that does not run starts with the engine. `ran`: it did when the engine was last there.
+/// Whether a stopped container starts at boot. `ran`: it was running under the previous engine.
 fn starts_at_boot(container: &Container, ran: bool, actions: &Actions) -> bool {
     let (run, policy) = (&container.run, Policy::of(&container.host_config.restart_policy));
     let gate = actions.shared.gate.as_ref();
@@ -120,47 +120,47 @@ fn starts_at_boot(container: &Container, ran: bool, actions: &Actions) -> bool {
     run.started_at != 0 && (starts(false) || resumes() || starts(ran))
 }
 
-/// What the keeper has and no record tells of.
+/// Handles the keeper's processes that match no record.
 fn handle_strays(adopted: BTreeMap<String, AdoptedContainer>, actions: &Actions, recovered: &mut Recovered) {
     for stray in adopted.into_values() {
         if stray.parent_container.is_some() {
-            // It runs on to its own end or its container's; nobody can ask for it any more.
+            // An exec: let it run until it or its container exits, though clients can no longer query it.
             actions.forget(&stray.id);
         } else if stray.exit.is_some() || recovered.containers.contains_key(&stray.id) {
             tracing::warn!(
                 container = stray.id,
-                "the keeper holds a container that was not to run any more; it is killed"
+                "killing a container that should no longer be running"
             );
             actions.kill_stray(&stray.id, stray.exit.is_none());
         } else {
-            // Whoever has lost its record has not asked for its end.
+            // A lost record is no reason to kill the container.
             tracing::warn!(
                 container = stray.id,
                 pid = stray.pid,
-                "a container runs and no record tells of it: it is left alone; \
-                 to have it back put the records back and start the engine again, to end it kill its process"
+                "a running container has no record and is left alone; restore the records and restart the \
+                 engine to adopt it, or kill its process to stop it"
             );
             recovered.orphans.push(stray.id);
         }
     }
 }
 
-/// Its removal was under way, or it is one that goes when it has been started once, however that ended.
+/// Whether a removal was interrupted, or an auto-remove container has had a start attempt.
 fn must_remove(status: Status, auto_remove: bool, before: &Run) -> bool {
     let was_started = before.plan.is_some() || before.started_at != 0 || !before.error.is_empty();
     status == Status::Removing || (auto_remove && was_started)
 }
 
-/// What became of a container.
+/// A container's state as determined at recovery.
 #[derive(Debug, PartialEq, Eq)]
 enum RecoveredRun {
-    /// It did not run.
+    /// The container was not running.
     Untouched,
-    /// It runs.
+    /// The container is still running.
     Running { pid: i64, started_at: i64 },
-    /// It ran and has ended.
+    /// The container exited while the engine was down.
     Exited(Option<ExitRecord>),
-    /// It had ended already, or its launch came to nothing; the host may still hold parts of it.
+    /// The container had exited or failed to launch, but may still hold host resources.
     Leftover,
 }
 
@@ -207,7 +207,7 @@ fn adopt_running(
     networks: &mut Networks,
 ) {
     if container.run.status != Status::Running {
-        // The end of the engine was quicker than the news of the launch.
+        // The previous engine stopped before it recorded the launch.
         container.begin_run(pid, started_at);
     }
     container.run.paused = actions.is_frozen(container);

@@ -1,5 +1,5 @@
-//! Containers that no record tells of although their files are there: somebody has moved the records away, or they are damaged.
-//! Each has a copy of its record beside its files, as it was when it was started last.
+//! Restores missing or damaged container records from the backup in each container's directory, which dates
+//! from its last start.
 
 use std::collections::BTreeSet;
 
@@ -9,8 +9,7 @@ use crate::host::directories::Directories;
 use crate::model::container::{Status, UNKNOWN_EXIT_CODE};
 use crate::service::records::Records;
 
-/// Puts containers on record again: those that run, and all others too if there were no records at all. Their networks come
-/// with them.
+/// Restores the records and networks of running containers, and of all containers if no records existed at all.
 pub(crate) fn restore(records: &mut Records, directories: &Directories, adopted: &[AdoptedContainer]) {
     let running = adopted
         .iter()
@@ -22,7 +21,8 @@ pub(crate) fn restore(records: &mut Records, directories: &Directories, adopted:
             continue;
         };
         let (mut container, networks) = copy;
-        // Its copy is of before that start. If it runs its engine finds that out; else nobody knows how it ended, or who wanted it to.
+        // The backup predates the last start. Recovery detects whether it is still running; otherwise the
+        // exit code is unknown and a manual stop is assumed.
         let run = &mut container.run;
         run.status = Status::Exited;
         run.exit_code = UNKNOWN_EXIT_CODE;
@@ -38,7 +38,7 @@ pub(crate) fn restore(records: &mut Records, directories: &Directories, adopted:
         tracing::warn!(
             container = container.name,
             id,
-            "no record tells of a container whose files are here: it is as it was at its last start"
+            "container record is missing; restored from the backup of its last start"
         );
         if let Err(error) = written {
             tracing::error!(container = id, %error, "its record could not be written");
@@ -83,7 +83,7 @@ mod tests {
             fs::create_dir_all(directories.path_of(id)).unwrap();
             directories.write_record_backup(&container(id), &[]).unwrap();
         }
-        // One of an earlier engine has none.
+        // Containers of older engines have no backup.
         fs::create_dir_all(directories.path_of("old")).unwrap();
         let adopted = AdoptedContainer {
             id: "runs".to_owned(),
@@ -104,6 +104,6 @@ mod tests {
             records.remove(id).unwrap();
         }
         drop(records);
-        assert_eq!(restored(), ["runs"], "what does not run may have been removed");
+        assert_eq!(restored(), ["runs"], "a stopped container may have been removed");
     }
 }

@@ -1,4 +1,4 @@
-//! What an engine takes of its host when it starts: directories, names and addresses that no other engine has.
+//! Claims directories, names and a subnet at startup, checking for conflicts with other engines.
 
 use std::path::PathBuf;
 
@@ -13,20 +13,20 @@ use crate::model::host_resources::HostResources;
 use crate::model::subnet::Subnet;
 use crate::service::bridge_subnet::bridge_subnet;
 
-/// What an engine has taken before it makes anything.
+/// The resources that an engine claims before it changes the host.
 pub(crate) struct StartupClaims {
     pub(crate) claims: Claims,
     pub(crate) subnet: Subnet,
     pub(crate) resources: HostResources,
-    /// The keeper of its containers, if somebody has deleted its socket.
+    /// This engine's keeper, if its socket was deleted.
     pub(crate) lost_keeper: Option<RunningKeeper>,
     pub(crate) keeper_dir: PathBuf,
-    /// Held until everybody can see what this engine has.
+    /// Held until this engine's resources are visible to other engines.
     pub(crate) startup_lock: StartupLock,
 }
 
 impl StartupClaims {
-    /// Takes the directories, and a subnet. What another engine has is refused by name.
+    /// Locks the directories and selects a subnet. A conflict with another engine is an error that names the resource.
     pub(crate) fn acquire(config: &EngineConfig) -> Result<Self, EngineError> {
         create_directory(&config.data_dir, 0o710)?;
         create_directory(&containers_dir(config), 0o710)?;
@@ -44,7 +44,7 @@ impl StartupClaims {
             cgroup_parent: config.cgroup_parent.clone(),
             subnet: String::new(),
         };
-        // Before a subnet is chosen and kept, which may be that of the bridge.
+        // Check before a subnet is saved, since it could be read from another engine's bridge.
         claims::check(&resources, &keeper_dir, &keepers)?;
         let subnet = bridge_subnet(config)?;
         resources.subnet = subnet.to_string();
@@ -63,7 +63,7 @@ impl StartupClaims {
     }
 }
 
-/// Where the files of containers are.
+/// The parent of all container directories.
 pub(crate) fn containers_dir(config: &EngineConfig) -> PathBuf {
     config.data_dir.join("containers")
 }

@@ -10,23 +10,23 @@ use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 use crate::error::ExecError;
 
-/// How long a cgroup may stay busy after its processes were killed; then it is reported as such.
+/// How long a cgroup may stay busy after its processes are killed before removal fails.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The pause between two tries, doubled until it is [`MAX_BACKOFF`].
+/// Initial retry delay, doubled up to [`MAX_BACKOFF`].
 const INITIAL_BACKOFF: Duration = Duration::from_micros(200);
 
 const MAX_BACKOFF: Duration = Duration::from_millis(20);
 
-/// How deep cgroups inside of a container's are removed; deeper ones keep it busy.
+/// Maximum depth to which a container's nested cgroups are removed. Deeper ones keep its cgroup busy.
 const MAX_DEPTH: usize = 16;
 
-/// Files that a new directory of the cpuset hierarchy has to have filled.
+/// Files that must be initialised in a new cpuset cgroup.
 const CPUSET_FILES: [&str; 2] = ["cpuset.cpus", "cpuset.mems"];
 
-/// Makes a directory. One of the container's that is there is left from a launch that came to nothing.
+/// Creates a cgroup. An existing container cgroup is left over from a failed launch, and is recreated.
 pub(super) fn create(path: &Path, shared: bool) -> Result<(), ExecError> {
-    let failed = ExecError::path("making cgroup", path);
+    let failed = ExecError::path("creating cgroup", path);
     match fs::create_dir(path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
             if shared {
@@ -50,13 +50,13 @@ pub(super) fn inherit_cpuset(path: &Path) -> Result<(), ExecError> {
             continue;
         };
         write(&file, read(&parent.join(name))?.trim())?;
-        // From now on the kernel does it for those below.
+        // Have the kernel copy the cpuset to future child cgroups.
         write(&path.join("cgroup.clone_children"), "1")?;
     }
     Ok(())
 }
 
-/// One value, in one write.
+/// Writes a value to a control file in a single `write`.
 pub(super) fn write(path: &Path, value: &str) -> Result<(), ExecError> {
     let failed = ExecError::path("writing", path);
     let open = OpenOptions::new().write(true).open(path);
@@ -64,7 +64,7 @@ pub(super) fn write(path: &Path, value: &str) -> Result<(), ExecError> {
         .map_err(failed)
 }
 
-/// Kills whatever runs in these directories and removes them; those that are not there are no error.
+/// Kills all processes in these cgroups and removes the cgroups. Missing cgroups are ignored.
 pub(crate) fn kill_and_remove(paths: &[&Path]) -> Result<(), ExecError> {
     let mut remaining: Vec<&Path> = paths.to_vec();
     let deadline = Instant::now() + REMOVE_TIMEOUT;
@@ -95,7 +95,7 @@ pub(crate) fn kill_and_remove(paths: &[&Path]) -> Result<(), ExecError> {
     }
 }
 
-/// Removes a directory and those in it; control files go with it.
+/// Removes a cgroup and its descendants; `rmdir` also removes the control files.
 fn remove(path: &Path, depth: usize) -> io::Result<()> {
     match fs::remove_dir(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -119,7 +119,7 @@ fn children(path: &Path) -> Vec<PathBuf> {
     directories.map(|entry| entry.path()).collect()
 }
 
-/// The processes in a directory and those below it.
+/// The PIDs in a cgroup and its descendants.
 pub(crate) fn processes(path: &Path) -> Vec<u32> {
     let mut found = Vec::new();
     let mut left = vec![(path.to_owned(), MAX_DEPTH)];
@@ -133,11 +133,11 @@ pub(crate) fn processes(path: &Path) -> Vec<u32> {
     found
 }
 
-/// What cannot be killed now is tried again by the caller.
+/// Kills the processes in a cgroup and its descendants. Best effort: the caller retries.
 fn kill(path: &Path, depth: usize) {
-    // What is frozen dies when it goes on. Only the tree of that controller has the file.
+    // Frozen processes die only once thawed. Only the v1 freezer hierarchy has this file.
     let _ = write(&path.join("freezer.state"), "THAWED");
-    // v2 knows how to do it at once.
+    // cgroup v2 can kill all processes at once.
     if fs::write(path.join("cgroup.kill"), "1").is_ok() {
         return;
     }
@@ -146,7 +146,7 @@ fn kill(path: &Path, depth: usize) {
         let Ok(process) = pidfd_open(pid, PidfdFlags::empty()) else {
             continue;
         };
-        // The number may have been somebody else's by the time of the open; the descriptor is one process's for good.
+        // The PID may have been reused before `pidfd_open`, so check again. A pidfd always refers to the same process.
         if read_pids(&list).contains(&pid) {
             let _ = pidfd_send_signal(&process, Signal::KILL);
         }
@@ -164,12 +164,12 @@ fn read_pids(list: &Path) -> Vec<Pid> {
     numbers.filter_map(Pid::from_raw).collect()
 }
 
-/// Removes the engine's own directory, unless it is not there or others have groups in it.
+/// Removes the engine's parent cgroup, unless it is missing or still has child cgroups.
 pub(crate) fn remove_shared(path: &Path) -> Result<(), ExecError> {
     match fs::remove_dir(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::ResourceBusy && !children(path).is_empty() => {
-            tracing::warn!(path = %path.display(), "the cgroup stays: there are groups in it");
+            tracing::warn!(path = %path.display(), "not removing the cgroup: it has child cgroups");
             Ok(())
         }
         result => result.map_err(ExecError::path("removing cgroup", path)),

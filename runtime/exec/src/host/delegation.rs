@@ -1,4 +1,4 @@
-//! Who is in which control group of the host, apart from containers, and which controllers groups hand down.
+//! Enables cgroup controllers for child cgroups, and moves host processes between cgroups.
 
 use std::fs;
 use std::path::Path;
@@ -9,20 +9,21 @@ use rustix::io::Errno;
 use super::cgroup::write;
 use crate::error::ExecError;
 
-/// Where processes go that stand in the way, as in a container whose root group has some.
+/// Leaf cgroup for processes that prevent enabling controllers, such as those in the root cgroup when running
+/// inside a container.
 const LEAF_CGROUP: &str = "berth-host";
 
-/// The file with a group's processes.
+/// The file that lists a cgroup's processes.
 const CGROUP_PROCS: &str = "cgroup.procs";
 
-/// New processes may come while others are moved.
+/// Several passes are needed, because new processes may appear while others are being moved.
 const MAX_MOVE_PASSES: u32 = 5;
 
-/// Whether it was said that a controller cannot be had.
+/// Whether the warning about an unavailable controller has been logged.
 static WARNED: AtomicBool = AtomicBool::new(false);
 
-/// Has a group hand controllers down, of which `wanted` has a list like `+cpu +memory`. What cannot be had is told of in the
-/// log: only a container that asks for such a limit cannot do without.
+/// Enables the controllers in `wanted`, such as `+cpu +memory`, for child cgroups. An unavailable controller
+/// is only logged: it matters only to containers that set such a limit.
 pub(super) fn enable_controllers(file: &Path, wanted: &str) -> Result<(), ExecError> {
     let enabled = fs::read_to_string(file).map_err(ExecError::path("reading", file))?;
     let is_enabled = |controller: &str| enabled.split_whitespace().any(|name| name == controller);
@@ -36,11 +37,11 @@ pub(super) fn enable_controllers(file: &Path, wanted: &str) -> Result<(), ExecEr
             }
             result => result,
         };
-        // Every start comes by here.
+        // This runs on every container start, so warn only once.
         if let Err(error) = outcome
             && !WARNED.swap(true, Ordering::Relaxed)
         {
-            tracing::warn!(controller = token, error = %error, "the control groups of containers go without a controller");
+            tracing::warn!(controller = token, error = %error, "cannot enable a cgroup controller for containers");
         }
     }
     Ok(())
@@ -52,14 +53,15 @@ fn has_errno(error: &ExecError, errno: Errno) -> bool {
     source.and_then(std::io::Error::raw_os_error) == Some(errno.raw_os_error())
 }
 
-/// Whether the file is that of the topmost group that is seen here. In any other one the processes are somebody's who put them
-/// there.
+/// Whether the file belongs to the topmost visible cgroup. Processes in any other cgroup were put there
+/// deliberately and must not be moved.
 fn is_root(file: &Path) -> bool {
     let above = file.parent().and_then(Path::parent);
     above.is_some_and(|above| !above.join(CGROUP_PROCS).exists())
 }
 
-/// A group that hands controllers down has no processes of its own: they go one level down.
+/// Moves a cgroup's processes to a leaf: a cgroup that enables controllers for its children cannot have
+/// processes itself.
 fn move_processes_to_leaf(file: &Path) -> Result<(), ExecError> {
     let group = file.parent().unwrap_or(file);
     let leaf = group.join(LEAF_CGROUP);
@@ -76,15 +78,15 @@ fn move_processes_to_leaf(file: &Path) -> Result<(), ExecError> {
     Ok(())
 }
 
-/// Moves a process of the host into a group, which is made if it is not there.
+/// Moves a host process into a cgroup, creating the cgroup if needed.
 pub(crate) fn move_to_cgroup(group: &Path, pid: u32) -> Result<(), ExecError> {
     add_process(group, &pid.to_string())
 }
 
 fn add_process(group: &Path, pid: &str) -> Result<(), ExecError> {
-    fs::create_dir_all(group).map_err(ExecError::path("making cgroup", group))?;
+    fs::create_dir_all(group).map_err(ExecError::path("creating cgroup", group))?;
     match write(&group.join(CGROUP_PROCS), pid) {
-        // It has ended meanwhile.
+        // The process has already exited.
         Err(error) if has_errno(&error, Errno::SRCH) => Ok(()),
         result => result,
     }

@@ -1,4 +1,4 @@
-//! Device rules: as lines for version 1 of cgroups, as a program for version 2.
+//! Device access rules: `devices.allow` lines on cgroup v1, an eBPF program on cgroup v2.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write;
@@ -10,7 +10,7 @@ use berth_plan::{DeviceKind, DeviceRule};
 use crate::error::ExecError;
 use crate::sys::{self, Instruction};
 
-/// More rules make no sense, and their program would be refused by the kernel's verifier.
+/// More rules are not useful, and the BPF verifier would reject the program.
 const MAX_RULES: usize = 256;
 
 pub(super) fn write_rules(directory: &Path, rules: &[DeviceRule]) -> Result<(), ExecError> {
@@ -52,7 +52,8 @@ pub(super) fn attach_program(directory: &Path, rules: &[DeviceRule]) -> Result<(
     attach().map_err(ExecError::path("setting device rules of", directory))
 }
 
-/// `r1`: the context. `r2`: kind. `r3`: access. `r4`: major. `r5`: minor. `r6`: for the comparison.
+/// Builds the eBPF device filter. Registers: `r1` context, `r2` device type, `r3` access, `r4` major, `r5`
+/// minor, `r6` scratch.
 fn program(rules: &[DeviceRule]) -> Vec<Instruction> {
     const LOAD_WORD: u8 = 0x61;
     const AND: u8 = 0x54;
@@ -71,7 +72,7 @@ fn program(rules: &[DeviceRule]) -> Vec<Instruction> {
         let (verdict, count) = (return_verdict(1), compare.len());
         for (index, instruction) in compare.iter_mut().enumerate() {
             if instruction.code == JUMP_NOT_EQUAL {
-                // To what comes after the verdict.
+                // Jump past this rule's return instructions.
                 instruction.offset = i16::try_from(count - index - 1 + verdict.len()).unwrap_or(i16::MAX);
             }
         }
@@ -82,7 +83,7 @@ fn program(rules: &[DeviceRule]) -> Vec<Instruction> {
     program
 }
 
-/// A comparison of the low 32 bits with a constant; jumps to the next rule.
+/// BPF opcode that jumps if the low 32 bits differ from a constant. Used to skip to the next rule.
 const JUMP_NOT_EQUAL: u8 = 0x56;
 
 fn comparisons(rule: &DeviceRule) -> Vec<Instruction> {

@@ -10,28 +10,27 @@ use berth_plan::CgroupLayout;
 use super::cgroup::write;
 use crate::error::ExecError;
 
-/// How long the processes may take to stop: each does at its next way through the kernel. Then the attempt is taken back
-/// and reported.
+/// How long processes may take to freeze; each stops when it next enters the kernel. On timeout the cgroup is
+/// thawed and an error is returned.
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// After so long in between a group of version 1 is thawed and frozen anew: it can hang there when a process of it is
-/// being made.
+/// A v1 cgroup that is still freezing after this long is thawed and frozen again: it can get stuck when a
+/// process forks.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The pause between two looks.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// The switch of one group.
+/// The freezer of one cgroup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Freezer {
-    /// A directory of the tree `freezer` of version 1.
+    /// A directory in the cgroup v1 `freezer` hierarchy.
     V1(PathBuf),
-    /// A directory of version 2.
+    /// A cgroup v2 directory.
     V2(PathBuf),
 }
 
 impl Freezer {
-    /// The one of a directory, relative to the mount points.
+    /// Returns the freezer for a cgroup path relative to the cgroup mount.
     pub(crate) fn for_cgroup(layout: &CgroupLayout, directory: &Path) -> Result<Self, ExecError> {
         match layout {
             CgroupLayout::V2 { mount, .. } => Ok(Self::V2(mount.join(directory))),

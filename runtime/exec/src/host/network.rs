@@ -1,4 +1,5 @@
-//! The network of a container in the making: the kernel takes its time for it, so it is made beside everything else.
+//! Creates a container's network namespace. This is slow in the kernel, so it runs in parallel with the rest
+//! of the setup.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -10,31 +11,31 @@ use berth_plan::{Endpoint, IdMap};
 use crate::netlink::{self, NetworkError};
 use crate::{gate, userns};
 
-/// What a container is born into.
+/// The namespaces in which the container's process starts.
 #[derive(Debug)]
 pub(crate) struct NewNamespaces {
     pub(crate) network: OwnedFd,
     pub(crate) users: Option<OwnedFd>,
-    /// Opens when the network has its interface.
+    /// Becomes readable once the network interface is attached.
     gate: OwnedFd,
 }
 
 type Worker = io::Result<JoinHandle<Result<(), NetworkError>>>;
 
-/// A network namespace that is being made, with a place on a bridge or with `lo` only. It is held by this process alone, so
-/// that nothing of it outlives a crash; if it is dropped before it is finished, it is taken away.
+/// A network namespace being created, with a bridge endpoint or with only `lo`. Only this process holds it,
+/// so a crash leaks nothing. Dropping it before it is finished tears it down.
 #[derive(Debug)]
 pub struct PendingNetwork {
     endpoint: Option<Endpoint>,
     users: Option<IdMap>,
     worker: Option<Worker>,
-    /// They come before the network has its interface.
+    /// Delivers the namespaces early, before the interface is attached.
     receiver: Receiver<io::Result<NewNamespaces>>,
     namespaces: Option<NewNamespaces>,
 }
 
 impl PendingNetwork {
-    /// Begins to make one. With users it belongs to a user namespace, which is made first.
+    /// Starts creating the network namespace. With `users`, it is owned by a user namespace, which is created first.
     #[must_use]
     pub fn start(endpoint: Option<Endpoint>, users: Option<IdMap>) -> Self {
         let (sender, receiver) = sync_channel(1);
@@ -49,39 +50,39 @@ impl PendingNetwork {
         }
     }
 
-    /// Whether it is the one that is wanted.
+    /// Whether the network has this endpoint and ID mapping.
     pub(super) fn matches(&self, endpoint: Option<&Endpoint>, users: Option<IdMap>) -> bool {
         self.endpoint.as_ref() == endpoint && self.users == users
     }
 
-    /// Waits until its namespaces are there.
+    /// Waits until the namespaces exist.
     ///
     /// # Errors
-    /// When the kernel refused; nothing is left behind then.
+    /// When a system call failed; nothing is left behind.
     pub(super) fn wait_for_namespaces(&mut self) -> Result<(), NetworkError> {
         match self.receiver.recv() {
             Ok(namespaces) => self.namespaces = Some(namespaces.map_err(namespace_error())?),
-            // The thread has failed before.
+            // The worker thread failed before it sent the namespaces.
             Err(_) => self.finish()?,
         }
         Ok(())
     }
 
-    /// None before [`PendingNetwork::wait_for_namespaces`].
+    /// `None` before [`PendingNetwork::wait_for_namespaces`].
     pub(crate) fn namespaces(&self) -> Option<&NewNamespaces> {
         self.namespaces.as_ref()
     }
 
-    /// What a stage has to wait at; none once it is finished.
+    /// The pipe on which the stage waits for the interface, or `None` once setup has finished.
     pub(crate) fn gate(&self) -> Option<BorrowedFd<'_>> {
         self.worker.as_ref()?;
         Some(self.namespaces.as_ref()?.gate.as_fd())
     }
 
-    /// Waits until it has its interface.
+    /// Waits until the network interface is attached.
     ///
     /// # Errors
-    /// When the kernel refused; what was made goes with the namespace then.
+    /// When a system call failed; the partial setup is destroyed with the namespace.
     pub(crate) fn finish(&mut self) -> Result<(), NetworkError> {
         self.worker.take().map_or(Ok(()), outcome)
     }
@@ -119,7 +120,7 @@ impl Drop for PendingNetwork {
         let (Some(Ok(())), Some(endpoint)) = (created, &self.endpoint) else {
             return;
         };
-        // Its address may be somebody else's soon.
+        // Remove the interface now, because its address may be reused soon.
         if let Err(error) = netlink::disconnect(&endpoint.host_interface) {
             tracing::error!(interface = endpoint.host_interface, %error, "an unused network interface could not be removed");
         }

@@ -1,4 +1,4 @@
-//! Labels of SELinux for files of the host.
+//! SELinux relabelling of host files.
 
 use std::ffi::OsString;
 use std::io;
@@ -12,14 +12,14 @@ use rustix::io::Errno;
 use crate::error::ExecError;
 use crate::lsm::SELINUX_XATTR;
 
-/// Directories in each other; with more the walk ends with an error. Each holds one descriptor of the daemon.
+/// Maximum directory depth; a deeper tree is an error. Each level holds one file descriptor open.
 const MAX_DEPTH: usize = 256;
 
-/// Labels a file, or a directory with all that is in it, the directory itself last. Links are labelled, not followed.
-/// What is mounted below keeps its label; a file system without labels is left alone.
+/// Labels a file, or a directory recursively (contents first). Symlinks are labelled, not followed. Submounts
+/// and file systems without label support are skipped.
 ///
 /// # Errors
-/// What the kernel refuses, and what no container may have under a label of its own.
+/// When a system call fails, or the path is a system directory that must not be relabelled.
 pub(super) fn relabel(path: &Path, label: &str) -> Result<(), ExecError> {
     let found = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty());
     let found = found.map_err(ExecError::path("opening", path))?;
@@ -34,18 +34,18 @@ pub(super) fn relabel(path: &Path, label: &str) -> Result<(), ExecError> {
     }
 }
 
-/// Where a file is, without links on the way.
+/// The canonical path of an open file.
 fn real_path(file: BorrowedFd<'_>) -> Result<PathBuf, Errno> {
     let link = rustix::fs::readlink(proc_fd_path(file), Vec::new())?;
     Ok(PathBuf::from(OsString::from_vec(link.into_bytes())))
 }
 
-/// A path by which the kernel takes a descriptor that is open for nothing.
+/// The `/proc/self/fd` path, for system calls that do not accept an `O_PATH` descriptor.
 fn proc_fd_path(file: BorrowedFd<'_>) -> String {
     format!("/proc/self/fd/{}", file.as_raw_fd())
 }
 
-/// One that is gone by now needs no label.
+/// Sets a file's label. Ignores a file that has been deleted.
 fn set_label(file: BorrowedFd<'_>, label: &str) -> Result<(), Errno> {
     match rustix::fs::setxattr(
         proc_fd_path(file),
@@ -88,7 +88,7 @@ fn walk(top: OwnedFd, label: &str) -> Result<(), Errno> {
     }
 }
 
-/// A file in a directory; none when it is gone, or another file system's.
+/// Opens a directory entry. Returns `None` if it was deleted or is on another file system.
 fn open_entry(directory: BorrowedFd<'_>, name: &std::ffi::CStr) -> Result<Option<OwnedFd>, Errno> {
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let inside = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
@@ -98,7 +98,7 @@ fn open_entry(directory: BorrowedFd<'_>, name: &std::ffi::CStr) -> Result<Option
     }
 }
 
-/// The entries of a directory; none for what is none.
+/// Opens a directory for listing, or returns `None` if the file is not a directory.
 fn open_directory(file: &OwnedFd) -> Result<Option<Dir>, Errno> {
     if FileType::from_raw_mode(rustix::fs::fstat(file)?.st_mode) != FileType::Directory {
         return Ok(None);
@@ -121,7 +121,7 @@ mod tests {
         String::from_utf8(label[..length].to_vec()).ok()
     }
 
-    // Without SELinux the kernel keeps the attribute as it keeps any other.
+    // Without SELinux the kernel stores the label like any other extended attribute.
     #[test]
     fn relabels_recursively_without_following_symlinks() {
         let (inside, outside) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());

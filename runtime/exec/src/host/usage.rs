@@ -1,4 +1,4 @@
-//! What a control group has used, as the kernel counts it. A counter that the kernel does not have is 0 or absent.
+//! Resource usage of a cgroup. A counter that the kernel lacks is 0 or `None`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -6,79 +6,80 @@ use std::path::{Path, PathBuf};
 
 use berth_plan::CgroupLayout;
 
-/// What stands for "no limit" in version 1 is rounded to pages: no machine has this much memory, in bytes.
+/// Memory limits of at least this many bytes mean "unlimited". cgroup v1 rounds its unlimited value to the
+/// page size, so it cannot be matched exactly.
 const NO_LIMIT: u64 = 1 << 60;
 
-/// Nanoseconds in a tick of `cpuacct.stat`: 100 a second on every architecture that containers run on.
+/// Nanoseconds per `cpuacct.stat` tick: `USER_HZ` is 100 on all supported architectures.
 const NANOS_PER_TICK: u64 = 10_000_000;
 
 const NANOS_PER_MICRO: u64 = 1_000;
 
-/// The counters of one container.
+/// Resource usage of one container.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Usage {
     /// CPU time.
     pub cpu: CpuUsage,
     /// Memory.
     pub memory: MemoryUsage,
-    /// Processes and threads now.
+    /// Current number of processes and threads.
     pub pids: u64,
-    /// How many there may be; none for any number.
+    /// The PID limit, or `None` if unlimited.
     pub pids_limit: Option<u64>,
     /// Bytes read from and written to block devices.
     pub io_bytes: Vec<IoCount>,
-    /// The operations of the same.
+    /// Read and write operations on block devices.
     pub io_operations: Vec<IoCount>,
 }
 
 /// CPU time, in nanoseconds.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CpuUsage {
-    /// All of it.
+    /// Total CPU time.
     pub total: u64,
-    /// In programs.
+    /// Time in user mode.
     pub user: u64,
-    /// In the kernel.
+    /// Time in kernel mode.
     pub system: u64,
-    /// Of each CPU; version 1 only.
+    /// Time per CPU; cgroup v1 only.
     pub per_cpu: Vec<u64>,
-    /// Periods of a quota that have passed.
+    /// Number of elapsed CFS quota periods.
     pub periods: u64,
-    /// Those in which the quota was used up.
+    /// Number of periods in which the CPU quota was exhausted.
     pub throttled_periods: u64,
-    /// How long it was held back.
+    /// Total time spent throttled.
     pub throttled_time: u64,
 }
 
 /// Memory, in bytes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MemoryUsage {
-    /// Now, caches included.
+    /// Current usage, including the page cache.
     pub usage: u64,
-    /// The most so far; version 1 only.
+    /// Peak usage; cgroup v1 only.
     pub max_usage: Option<u64>,
-    /// How often the limit was met; version 1 only.
+    /// How often the memory limit was hit; cgroup v1 only.
     pub failures: Option<u64>,
-    /// None without a limit.
+    /// The memory limit, or `None` if unlimited.
     pub limit: Option<u64>,
     /// The lines of `memory.stat`.
     pub stats: BTreeMap<String, u64>,
 }
 
-/// One number about one block device.
+/// One I/O counter of a block device.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IoCount {
     /// The device's major number.
     pub major: u64,
-    /// Its minor number.
+    /// The device's minor number.
     pub minor: u64,
-    /// `Read`, `Write` and others of the kernel's own.
+    /// The kernel's operation name, such as `Read` or `Write`.
     pub operation: String,
-    /// The number.
+    /// The counter's value.
     pub value: u64,
 }
 
-/// Reads everything of a directory, relative to the mount points.
+/// Reads all counters of a cgroup, given its path relative to the cgroup mount.
 pub(crate) fn read(layout: &CgroupLayout, directory: &Path) -> Usage {
     match layout {
         CgroupLayout::V1 { .. } => {
@@ -160,12 +161,12 @@ fn read_v2(file: &dyn Fn(&str) -> String) -> Usage {
     }
 }
 
-/// One number; none for `max` and everything else.
+/// Parses a number; `None` for `max` or any other text.
 fn parse_number(text: &str) -> Option<u64> {
     text.trim().parse().ok()
 }
 
-/// Lines of a name and a number.
+/// Parses `name value` lines.
 fn parse_pairs(text: &str) -> BTreeMap<String, u64> {
     let pair = |line: &str| {
         let (name, value) = line.split_once(' ')?;
@@ -179,7 +180,7 @@ fn device(text: &str) -> Option<(u64, u64)> {
     Some((parse_number(major)?, parse_number(minor)?))
 }
 
-/// `8:0 Read 4096`; the line of the total has no device.
+/// Parses lines such as `8:0 Read 4096`. Skips the `Total` line, which has no device.
 fn parse_blkio(text: &str) -> Vec<IoCount> {
     let count = |line: &str| {
         let mut fields = line.split_whitespace();
@@ -194,7 +195,7 @@ fn parse_blkio(text: &str) -> Vec<IoCount> {
     text.lines().filter_map(count).collect()
 }
 
-/// `8:0 rbytes=4096 wbytes=0 rios=1 …`
+/// Parses `io.stat` lines such as `8:0 rbytes=4096 wbytes=0 rios=1 …`.
 fn io_stat(text: &str, wanted: [(&str, &str); 2]) -> Vec<IoCount> {
     let mut counts = Vec::new();
     for line in text.lines() {

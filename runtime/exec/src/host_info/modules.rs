@@ -1,4 +1,4 @@
-//! Which security modules the kernel runs, and what they have for containers.
+//! Detects the active Linux security modules (AppArmor, SELinux) and their container profiles and contexts.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -6,33 +6,32 @@ use std::path::{Path, PathBuf};
 
 use berth_plan::{AppArmor, Selinux, SelinuxContext};
 
-/// Where the kernel lists its security modules, if that is mounted.
+/// Lists the active security modules, if securityfs is mounted.
 const ACTIVE_LSM_PATH: &str = "/sys/kernel/security/lsm";
 
-/// `Y` where AppArmor is enabled.
+/// Contains `Y` if AppArmor is enabled.
 const APPARMOR_ENABLED_PATH: &str = "/sys/module/apparmor/parameters/enabled";
 
-/// The profiles that are loaded, a line for each.
+/// Lists the loaded AppArmor profiles, one per line.
 const APPARMOR_PROFILES_PATH: &str = "/sys/kernel/security/apparmor/profiles";
 
-/// SELinux's own file system; without it nobody can ask for its policy, and it counts as off.
+/// The selinuxfs mount. Without it the policy cannot be queried, and SELinux is treated as disabled.
 const SELINUXFS_PATH: &str = "/sys/fs/selinux";
 
-/// What distributions install for containers, and before that was one.
+/// The SELinux container contexts file that distributions install, and its legacy location.
 const CONTEXTS_PATH: &str = "/usr/share/containers/selinux/contexts";
 const LEGACY_CONTEXTS_PATH: &str = "contexts/lxc_contexts";
 
-/// The policy in use, by name.
+/// The file that names the active SELinux policy.
 const SELINUX_CONFIG_PATH: &str = "/etc/selinux/config";
 
-/// Where policies are.
 const SELINUX_POLICY_DIR: &str = "/etc/selinux";
 
-/// What containers have where no file says otherwise and the policy knows it.
+/// Default container contexts, used if no contexts file overrides them and the policy accepts them.
 const DEFAULT_PROCESS_CONTEXT: &str = "system_u:system_r:container_t:s0";
 const DEFAULT_FILE_CONTEXT: &str = "system_u:object_r:container_file_t:s0";
 
-/// The longest of these files that is read, in bytes.
+/// Maximum bytes read from any of these files.
 const MAX_FILE_BYTES: u64 = 4 * 1024 * 1024;
 
 fn read(path: &Path) -> Option<String> {
@@ -43,7 +42,7 @@ fn read(path: &Path) -> Option<String> {
     Some(text)
 }
 
-/// Whether a module is among those that are active; where that is not told, what else speaks for it decides.
+/// Whether a security module is in the active list. Returns `fallback` if the list is missing or empty.
 fn is_active(active: Option<&str>, name: &str, fallback: bool) -> bool {
     match active {
         Some(list) if !list.trim().is_empty() => list.trim().split(',').any(|module| module == name),
@@ -51,7 +50,7 @@ fn is_active(active: Option<&str>, name: &str, fallback: bool) -> bool {
     }
 }
 
-/// AppArmor, with the profiles that are loaded now.
+/// Returns the loaded AppArmor profiles, or `None` if AppArmor is disabled.
 #[must_use]
 pub fn apparmor() -> Option<AppArmor> {
     let enabled = read(Path::new(APPARMOR_ENABLED_PATH)).is_some_and(|text| text.trim() == "Y");
@@ -61,13 +60,13 @@ pub fn apparmor() -> Option<AppArmor> {
     })
 }
 
-/// Lines such as `docker-default (enforce)`.
+/// Parses profile names from lines such as `docker-default (enforce)`.
 fn profiles(text: &str) -> BTreeSet<String> {
     let name = |line: &str| Some(line.rsplit_once(" (")?.0.to_owned());
     text.lines().filter_map(name).collect()
 }
 
-/// SELinux, with the contexts that its policy has for containers.
+/// Returns the SELinux policy's container contexts, or `None` if SELinux is disabled.
 pub(super) fn selinux() -> Option<Selinux> {
     let root = Path::new(SELINUXFS_PATH);
     let active = read(Path::new(ACTIVE_LSM_PATH));
@@ -75,7 +74,7 @@ pub(super) fn selinux() -> Option<Selinux> {
     if !mounted || !is_active(active.as_deref(), "selinux", mounted) {
         return None;
     }
-    // The kernel refuses what is no context of its policy.
+    // The write fails if the context is not valid in the loaded policy.
     let is_valid = |context: &SelinuxContext| fs::write(root.join("context"), context.to_string()).is_ok();
     Some(contexts(contexts_file().as_deref(), &is_valid))
 }
@@ -95,7 +94,7 @@ fn contexts_file() -> Option<String> {
     read(Path::new(CONTEXTS_PATH)).or_else(old)
 }
 
-/// `key = "value"`, a line for each; `#` and `;` begin comments.
+/// Parses `key = "value"` lines; `#` and `;` start comments.
 fn parse_key_values(text: &str) -> impl Iterator<Item = (&str, &str)> {
     let lines = text.lines().map(str::trim);
     lines
@@ -104,7 +103,7 @@ fn parse_key_values(text: &str) -> impl Iterator<Item = (&str, &str)> {
         .map(|(key, value)| (key.trim(), value.trim().trim_matches('"')))
 }
 
-/// What the file says, or the usual ones; what the policy does not know is left out.
+/// Returns the contexts from the file, or the defaults. Contexts that the policy rejects are omitted.
 fn contexts(file: Option<&str>, is_valid: &dyn Fn(&SelinuxContext) -> bool) -> Selinux {
     let lookup = |key: &str| parse_key_values(file.unwrap_or_default()).find(|(name, _)| *name == key);
     let context_for = |key: &str, default: &str| {
@@ -162,7 +161,7 @@ mod tests {
 
     #[test]
     fn detection_on_this_host_does_not_panic() {
-        // Whatever it has: nothing here may fail.
+        // Must succeed whichever security modules the host has.
         let (_, _) = (apparmor(), selinux());
     }
 }

@@ -1,5 +1,5 @@
-//! What is missing of a path. Behind a link that leads nowhere it is made where the link points, inside of the root: images
-//! have such ones at `/etc/localtime` and `/var/run`.
+//! Creates the missing components of a path. For a dangling symlink, its target is created inside the root:
+//! images often have these at `/etc/localtime` and `/var/run`.
 
 use std::ffi::CStr;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -9,13 +9,13 @@ use rustix::io::Errno;
 
 use super::{DIRECTORY_MODE, SymlinkPolicy, open};
 
-/// The longest path that the kernel takes.
+/// The kernel's maximum path length.
 const PATH_MAX: usize = 4_096;
 
-/// As many links as the kernel follows on one path.
+/// The kernel's limit on symlinks followed in one path.
 const MAX_SYMLINKS: u32 = 40;
 
-/// A path relative to the root, in memory of its own: using it allocates nothing.
+/// A path relative to the root, in a fixed buffer so that using it does not allocate.
 pub(super) struct RelativePath<'a> {
     root: BorrowedFd<'a>,
     links: SymlinkPolicy,
@@ -35,7 +35,7 @@ impl<'a> RelativePath<'a> {
         Ok(relative)
     }
 
-    /// There is always room for a zero behind it.
+    /// Appends bytes, always leaving space for a terminating NUL.
     fn push(&mut self, more: &[u8]) -> Result<(), Errno> {
         let end = self.length + more.len();
         let space = self.bytes.get_mut(self.length..end).filter(|_| end < PATH_MAX);
@@ -44,7 +44,7 @@ impl<'a> RelativePath<'a> {
         Ok(())
     }
 
-    /// Calls with a part of the path that ends before a slash, or at its end.
+    /// Calls `call` with the range as a C string. `end` must be at a slash or the end of the path.
     fn with_cstr<T>(&mut self, start: usize, end: usize, call: impl FnOnce(&CStr) -> T) -> T {
         let saved = std::mem::replace(&mut self.bytes[end], 0);
         let part = CStr::from_bytes_until_nul(&self.bytes[start..]).unwrap_or(c"");
@@ -58,14 +58,14 @@ impl<'a> RelativePath<'a> {
         self.with_cstr(0, end, |path| open(root, path, OFlags::PATH | flags, links))
     }
 
-    /// Where the name ends that begins here.
+    /// End offset of the path component that starts at `start`.
     fn component_end(&self, start: usize) -> usize {
         let rest = &self.bytes[start..self.length];
         let length = rest.iter().position(|byte| *byte == b'/');
         length.map_or(self.length, |length| start + length)
     }
 
-    /// Puts what links that lead nowhere name in their place. Where the part begins that is not there.
+    /// Replaces dangling symlinks with their targets. Returns the offset of the first missing component.
     fn resolve_dangling_links(&mut self) -> Result<usize, Errno> {
         let (mut start, mut followed) = (0, 0);
         while start < self.length {
@@ -92,19 +92,19 @@ impl<'a> RelativePath<'a> {
         let length = rustix::fs::readlinkat_raw(link, c"", &mut text)?;
         let text = text.get(..length).unwrap_or_default();
         let (before, length) = (self.bytes, self.length);
-        // An absolute one begins at the root.
+        // An absolute symlink target restarts at the root.
         self.length = if text.starts_with(b"/") { 0 } else { start };
         self.push(text)?;
         self.push(before.get(end..length).unwrap_or_default())
     }
 
-    /// Opens the directory, with all of it that was missing.
+    /// Opens the directory, creating missing components.
     pub(super) fn directory(mut self, mode: Mode) -> Result<OwnedFd, Errno> {
         let missing = self.resolve_dangling_links()?;
         self.create_dirs(missing, self.length, mode)
     }
 
-    /// Opens the file; it is empty if it was missing.
+    /// Opens the file, creating it empty if it is missing.
     pub(super) fn file(mut self, mode: Mode) -> Result<OwnedFd, Errno> {
         let missing = self.resolve_dangling_links()?;
         if missing >= self.length {
@@ -121,7 +121,7 @@ impl<'a> RelativePath<'a> {
         })
     }
 
-    /// Makes directories from a name on, as far as `until`, and opens the last one.
+    /// Creates the directories between offsets `start` and `until`, and opens the last one.
     fn create_dirs(&mut self, mut start: usize, until: usize, mode: Mode) -> Result<OwnedFd, Errno> {
         while start < until {
             let end = self.component_end(start);

@@ -14,15 +14,15 @@ use super::descriptors::move_to_high_fd;
 use super::poller::{Source, Token};
 use crate::log::{Stream, frame_header};
 
-/// The most clients at a time, of all containers; the next one is refused.
+/// Maximum attached clients across all containers; further ones are rejected.
 const MAX_CLIENTS: usize = 2048;
 
-/// With more than this waiting for a client, in bytes, the output of its process is not read until it has caught up: the process
-/// waits as at a pipe, for as long as the client is there. All others go on.
+/// When more bytes than this are queued for a client, the process's output is not read until the client
+/// catches up or disconnects. The process blocks as on a full pipe; others are unaffected.
 const BACKPRESSURE_BYTES: usize = 256 * 1024;
 
-/// A client that has closed both directions is seen to close one first. Only one that keeps the other open for this long
-/// has ended its input.
+/// A full close looks like a half-close at first. It counts as EOF on stdin only if the client stays
+/// connected for this long.
 const HALF_CLOSE_GRACE: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
@@ -34,18 +34,19 @@ pub(super) struct Client {
     stdin: bool,
     stdout: bool,
     stderr: bool,
-    /// It wants no frames.
+    /// Send raw output, without stream multiplexing headers.
     raw: bool,
     pending: Vec<u8>,
-    /// When it closed its direction.
+    /// When the client shut down its write side.
     half_closed: Option<Instant>,
     input_closed: bool,
-    /// Its process has ended: it goes when nothing waits for it any more.
+    /// The process has exited; the client is disconnected once its pending output is sent.
     draining: bool,
 }
 
 impl Client {
-    /// Whether this process has to wait for it. What comes after the process under the same name owes it nothing.
+    /// Whether this client applies backpressure to the process. A draining client does not block a later
+    /// process with the same ID.
     pub(super) fn blocks_output_of(&self, id: &str) -> bool {
         self.id == id && !self.draining && self.pending.len() > BACKPRESSURE_BYTES
     }
@@ -57,7 +58,7 @@ impl Client {
         }
     }
 
-    /// Sends what waits, as far as there is room.
+    /// Sends as much pending output as the socket accepts.
     fn flush(&mut self) -> Result<(), Errno> {
         let mut sent = 0;
         while sent < self.pending.len() {
@@ -78,7 +79,7 @@ impl Client {
 }
 
 impl Keeper {
-    /// A client's end, for the daemon to hand on; none when there are too many.
+    /// Attaches a client. Returns its end of the socket pair for the daemon to pass on, or `None` at the client limit.
     pub(super) fn attach(
         &mut self,
         id: &str,
@@ -131,7 +132,7 @@ impl Keeper {
         of_id.map(|(number, _)| *number).collect()
     }
 
-    /// Waits for exactly what can be dealt with now.
+    /// Sets the client's epoll interest to the events that can be handled now.
     fn update_interest(&mut self, number: u64) {
         let Some(client) = self.clients.get(&number) else {
             return;
@@ -158,13 +159,13 @@ impl Keeper {
             self.flush_client(number);
         }
         if flags.intersects(EventFlags::HUP | EventFlags::ERR) {
-            // What it said before it went is still the container's.
+            // Deliver the input that the client sent before it disconnected.
             while self.read_client(number) {}
             self.remove_client(number);
         }
     }
 
-    /// Takes one piece of input; false when there is none, or no room for it.
+    /// Reads one chunk of client input. Returns false if there is none or the container's stdin is full.
     fn read_client(&mut self, number: u64) -> bool {
         let Some(client) = self.clients.get_mut(&number) else {
             return false;
@@ -206,7 +207,8 @@ impl Keeper {
         }
     }
 
-    /// Clients that have ended their input and stayed end that of their container. True while any may yet do so.
+    /// Closes the container's stdin for clients that stayed half-closed past the grace period. Returns true
+    /// while any grace period is still running.
     pub(super) fn expire_half_closed(&mut self, now: Instant) -> bool {
         let mut pending = false;
         let mut ended = Vec::new();
@@ -227,7 +229,7 @@ impl Keeper {
         pending
     }
 
-    /// Gives a piece of output, which is in the buffer, to all that want it.
+    /// Sends the output chunk in the read buffer to all clients attached to that stream.
     pub(super) fn broadcast_output(&mut self, id: &str, stream: Stream, count: usize) {
         let header = frame_header(stream, u32::try_from(count).unwrap_or(u32::MAX));
         for number in self.clients_of(id) {
@@ -260,7 +262,8 @@ impl Keeper {
         self.apply_backpressure(&id);
     }
 
-    /// The container has ended, or will never be: its clients go as soon as they have got everything.
+    /// Disconnects a container's clients once their output is flushed. Used when the container has exited or
+    /// will never start.
     pub(super) fn drain_clients(&mut self, id: &str) {
         for number in self.clients_of(id) {
             if let Some(client) = self.clients.get_mut(&number) {

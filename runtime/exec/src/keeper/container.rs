@@ -1,4 +1,4 @@
-//! One container, as the keeper holds it.
+//! The keeper's state for one container.
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
@@ -17,40 +17,40 @@ use crate::sys;
 
 const SIGKILL: i32 = 9;
 
-/// How long a killed process that is in the way of a start may take to end; all else waits meanwhile. Then the start is
-/// refused.
+/// How long a start waits for a killed process with the same ID to exit before it fails. The event loop
+/// blocks meanwhile.
 const EXIT_TIMEOUT: Timespec = Timespec {
     tv_sec: 1,
     tv_nsec: 0,
 };
 
-/// Where a container is in its life.
+/// A container's lifecycle phase.
 #[derive(Debug)]
 pub(super) enum Phase {
-    /// The stage has not said yet how it went.
+    /// The stage has not reported success or failure yet.
     Starting {
-        /// The request to be answered; none when whoever asked is gone.
+        /// ID of the start request to respond to, or `None` if the daemon has disconnected.
         number: Option<u64>,
         report: WatchedFd,
-        /// It has got as far as the command.
+        /// The stage has finished setup and is about to exec.
         ready: bool,
-        /// It is the process that becomes the command.
+        /// The tracked process is the one that will exec the command, not an intermediate process.
         is_final_process: bool,
-        /// The step that failed, and why.
+        /// Index and errno of the step that failed.
         fault: Option<(u32, i32)>,
         deadline: Instant,
     },
     Running,
-    /// It never ran; only its process is left.
+    /// The start failed; the process still has to be reaped.
     Failed,
     Exited(ExitRecord),
 }
 
-/// A descriptor in the poller.
+/// A file descriptor and its epoll registration.
 #[derive(Debug)]
 pub(super) struct WatchedFd {
     pub(super) fd: OwnedFd,
-    /// None while nothing is expected of it.
+    /// `None` while the descriptor is not registered with epoll.
     pub(super) token: Option<Token>,
 }
 
@@ -62,10 +62,10 @@ impl WatchedFd {
     }
 }
 
-/// One of the outputs.
+/// A container's stdout or stderr.
 #[derive(Debug)]
 pub(super) struct Output {
-    /// None after its end.
+    /// `None` after EOF.
     pub(super) pipe: Option<WatchedFd>,
     pub(super) lines: LineSplitter,
 }
@@ -79,14 +79,14 @@ impl Output {
     }
 }
 
-/// The container's input.
+/// The container's stdin.
 #[derive(Debug)]
 pub(super) struct Input {
     pub(super) pipe: WatchedFd,
     pub(super) kind: Stdin,
-    /// What the pipe had no room for; no more is taken from clients meanwhile, so this is at most one piece.
+    /// Input that did not fit in the pipe. At most one chunk, because clients are not read meanwhile.
     pub(super) pending: Vec<u8>,
-    /// Close it as soon as nothing waits.
+    /// Close stdin once the pending input is written.
     pub(super) closing: bool,
 }
 
@@ -95,29 +95,29 @@ pub(super) struct Container {
     pub(super) pid: i32,
     pub(super) started_at: u64,
     pub(super) phase: Phase,
-    /// None after it has been reaped.
+    /// The pidfd, or `None` once the process has been reaped.
     pub(super) process: Option<WatchedFd>,
-    /// The first is standard output.
+    /// Stdout and stderr, in that order.
     pub(super) outputs: [Output; 2],
     pub(super) input: Option<Input>,
-    /// What its input is, once there is one.
+    /// The stdin mode, applied once stdin is connected.
     pub(super) stdin: Stdin,
-    /// It has a terminal: `terminal` is its other end as long as it lives.
+    /// Whether the process has a TTY. `terminal` holds the PTY master while it runs.
     pub(super) has_terminal: bool,
     pub(super) terminal: Option<OwnedFd>,
-    /// The container that it was added to.
+    /// For an exec process, the ID of its container.
     pub(super) parent_container: Option<String>,
     pub(super) log: Option<LogFile>,
-    /// The answer to its start, when its process has ended.
+    /// The start failure to report once the process has exited.
     pub(super) failed: Option<(Option<u64>, StartFailure)>,
-    /// Nobody wants to know about its end.
+    /// The daemon no longer wants an exit notification.
     pub(super) forgotten: bool,
     pub(super) oom_counter: Option<PathBuf>,
-    /// What the counter said at first.
+    /// The OOM kill count when the process started.
     pub(super) oom_before: u64,
-    /// The time since the boot at which it is killed.
+    /// The kill deadline, as time since boot.
     pub(super) kill_deadline: Option<Duration>,
-    /// While it runs with a deadline.
+    /// Kills the container if the keeper dies. Present only while there is a kill deadline.
     pub(super) watchdog: Option<sys::Watchdog>,
 }
 
@@ -134,8 +134,8 @@ impl Container {
         }
     }
 
-    /// A signal to the first process; false when there is none any more. What was added to a container is killed with its
-    /// children: the end of a container is the end of all that is in it, that of another process is nobody's but its own.
+    /// Signals the main process; returns false if it is gone. For an exec process, `SIGKILL` goes to its
+    /// whole process group, because its children, unlike those of PID 1, do not die with it.
     pub(super) fn signal(&self, signal: i32) -> bool {
         let Some(process) = &self.process else {
             return false;
@@ -146,11 +146,11 @@ impl Container {
         sys::signal_process(process.fd.as_fd(), signal).is_ok()
     }
 
-    /// The number is its own until its end has been taken.
+    /// Kills the process group. Its ID cannot be reused until the process is reaped.
     fn kill_group(&self) {
         let own = Pid::from_raw(self.pid).filter(|pid| getpgid(Some(*pid)) == Ok(*pid));
         if let Some(group) = own {
-            // It may have ended a moment ago.
+            // The group may have just exited.
             let _ = kill_process_group(group, Signal::KILL);
         }
     }
@@ -159,7 +159,8 @@ impl Container {
         self.signal(SIGKILL);
     }
 
-    /// A container with a deadline must not outlive the keeper, so one without a watchdog is killed.
+    /// Starts the watchdog. A container with a kill deadline must not outlive the keeper, so it is killed if
+    /// this fails.
     pub(super) fn start_watchdog(&mut self) {
         if let Some(process) = self.process.as_ref().filter(|_| self.kill_deadline.is_some()) {
             self.watchdog = sys::Watchdog::spawn(process.fd.as_fd())
@@ -168,7 +169,8 @@ impl Container {
         }
     }
 
-    /// A deadline never comes nearer, and none is set for a container that has started without one.
+    /// Extends the kill deadline, or clears it with `None`. Never shortens it, or adds one to a container
+    /// that has none.
     pub(super) fn extend_deadline(&mut self, deadline: Option<Duration>) {
         self.kill_deadline = self.kill_deadline.zip(deadline).map(|(old, new)| old.max(new));
         if let Some(watchdog) = self.watchdog.take_if(|_| deadline.is_none()) {
@@ -176,8 +178,8 @@ impl Container {
         }
     }
 
-    /// Nobody hears the answer to its start any more. A container is taken back then, as whoever comes next will: what
-    /// was never told to be there is not there. What was added to one runs to its own end.
+    /// Handles a daemon disconnect during a start. A container is killed, because the next daemon rolls back
+    /// unacknowledged starts. An exec process keeps running.
     pub(super) fn abandon_start(&mut self) {
         if let Phase::Starting { number, .. } = &mut self.phase {
             *number = None;
@@ -191,13 +193,13 @@ impl Container {
         }
     }
 
-    /// Waits a moment for the end of a process that has been killed.
+    /// Waits briefly for a killed process to exit.
     pub(super) fn wait_for_exit(&self) {
         let Some(process) = &self.process else {
             return;
         };
         let mut fds = [PollFd::new(&process.fd, PollFlags::IN)];
-        // One that does not end in time is in the way of the next of its name, which says so.
+        // On timeout, the next start with this ID fails and reports the conflict.
         let _ = poll(&mut fds, Some(&EXIT_TIMEOUT));
     }
 
@@ -211,7 +213,7 @@ impl Container {
         }
     }
 
-    /// Without the streams of a container nothing more is read of it.
+    /// Closes the container's streams and stops polling them.
     pub(super) fn drop_streams(&mut self, poller: &mut Poller) {
         for output in &mut self.outputs {
             if let Some(mut pipe) = output.pipe.take() {
@@ -231,7 +233,7 @@ impl Container {
         }
     }
 
-    /// Keeps whole records, if anything is kept. True when lines are missing of which the log has yet to tell.
+    /// Appends complete records to the log, if there is one. Returns true if a dropped-lines notice is pending.
     pub(super) fn append(&mut self, records: &[u8]) -> bool {
         let Some(log) = &mut self.log else {
             return false;

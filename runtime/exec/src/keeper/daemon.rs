@@ -16,10 +16,11 @@ use crate::protocol::{
 };
 use crate::run_step::window;
 
-/// Messages that wait for a slow daemon; at the bound the connection is given up, and a new one learns everything.
+/// Maximum messages queued for a slow daemon. At the limit the connection is dropped; the next one receives
+/// the full state.
 const MAX_QUEUED_MESSAGES: usize = 16 * 1024;
 
-/// Requests taken in one turn; the rest waits in the socket for the next one.
+/// Maximum requests handled per event loop iteration; the rest stay in the socket.
 const MAX_REQUESTS_PER_POLL: usize = 16;
 
 #[derive(Debug)]
@@ -27,7 +28,7 @@ pub(super) struct Daemon {
     socket: OwnedFd,
     token: Token,
     send_queue: VecDeque<(Vec<u8>, Option<OwnedFd>)>,
-    /// It has said hello in our language.
+    /// The daemon has sent `Hello` with a matching protocol version.
     handshake_done: bool,
 }
 
@@ -57,10 +58,10 @@ impl Keeper {
         if let Some(daemon) = self.daemon.take() {
             self.poller.unwatch(daemon.socket.as_fd(), daemon.token);
         }
-        // The numbers of the next one's requests are others.
+        // Pending request IDs mean nothing to the next daemon.
         self.containers.values_mut().for_each(Container::abandon_start);
         if self.containers.is_empty() {
-            // Nobody will ever start what they wait for.
+            // The containers that these clients wait for will never be started.
             self.clients.clear();
         }
     }
@@ -168,7 +169,8 @@ impl Keeper {
         self.respond(number, Response::Version(VERSION));
     }
 
-    /// A container that still runs is forgotten at its end; one that never was has no more clients.
+    /// Discards a container's state, after its exit if it is still running. If it was never started,
+    /// disconnects its clients.
     fn forget(&mut self, id: &str) {
         match self.containers.get_mut(id) {
             Some(container) => match container.phase {
@@ -177,7 +179,7 @@ impl Keeper {
                     self.remove_container(id);
                 }
             },
-            // What one that has been said is still on its way to slow clients.
+            // Slow clients may still be receiving the output of an earlier run, so drain them.
             None => self.drain_clients(id),
         }
     }
@@ -206,7 +208,7 @@ impl Keeper {
         self.respond_with_fd(number, response, None);
     }
 
-    /// The answer to a start, if whoever asked is still there.
+    /// Responds to a start request, unless the daemon that sent it has disconnected.
     pub(super) fn respond_to_start(&mut self, number: Option<u64>, response: Response) {
         if let Some(number) = number {
             self.respond(number, response);
@@ -223,7 +225,7 @@ impl Keeper {
         );
     }
 
-    /// Tells the daemon, if there is one. What is not told now is told to the next one.
+    /// Notifies the daemon if it is connected. Otherwise the next daemon gets the state in its handshake.
     pub(super) fn notify_daemon(&mut self, message: &Message) {
         self.send(encode(message), None);
     }

@@ -1,11 +1,12 @@
-//! The low descriptors stay free for what a stage is given, so that it inherits nothing of other containers.
+//! Keeps low descriptor numbers free for those passed to a stage, so that it inherits no descriptors of other
+//! containers.
 
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 
-/// The first number for what the keeper holds as long as a container or client lives.
+/// Lowest descriptor number for descriptors that live as long as a container or client.
 const FIRST_LONG_LIVED_FD: RawFd = 128;
 
-/// Moves a descriptor out of the low numbers. One that cannot move only makes starts slower.
+/// Moves a descriptor to a high number. Failure only makes container starts slower.
 pub(super) fn move_to_high_fd(fd: OwnedFd) -> OwnedFd {
     if fd.as_raw_fd() >= FIRST_LONG_LIVED_FD {
         return fd;

@@ -1,4 +1,4 @@
-//! What clients say to containers.
+//! Forwards client input to a container's stdin.
 
 use std::os::fd::AsFd;
 
@@ -9,7 +9,7 @@ use super::Keeper;
 use super::poller::Source;
 
 impl Keeper {
-    /// Writes what waits, as far as there is room, and lets clients go on when nothing waits any more.
+    /// Writes as much pending input as the pipe accepts, and resumes reading from clients once all is written.
     pub(super) fn write_input(&mut self, id: &str) {
         let Some(container) = self.containers.get_mut(id) else {
             return;
@@ -24,7 +24,7 @@ impl Keeper {
                 Ok(count) => written += count,
                 Err(Errno::INTR) => {}
                 Err(Errno::AGAIN) => break,
-                // The container has closed its input: what is said to it is lost, as with any pipe.
+                // The container closed its stdin: the input is discarded, as with any pipe.
                 Err(_) => {
                     broken = true;
                     break;
@@ -46,7 +46,7 @@ impl Keeper {
         self.update_client_interests(id);
     }
 
-    /// No more input: the container sees its end after what waits. A terminal has none.
+    /// Closes the container's stdin after the pending input is written. Does nothing for a terminal.
     pub(super) fn close_input(&mut self, id: &str) {
         if let Some(container) = self.containers.get_mut(id)
             && !container.has_terminal

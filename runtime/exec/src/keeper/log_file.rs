@@ -1,4 +1,4 @@
-//! The log of a container on disk, with a bound if one is asked for.
+//! A container's log file, with optional size-based rotation.
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
@@ -17,11 +17,11 @@ use crate::log::{LineCount, LineSplitter, Stream, count_newlines, rfc3339};
 /// The permission bits of a new log.
 const MODE: u32 = 0o640;
 
-/// How often a log that lacks lines tries to say so while its container is silent. Without room each try may take the disk some
-/// time.
+/// How often to retry the dropped-lines notice while the container writes nothing. Each attempt can be slow
+/// on a full disk.
 const NOTICE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The file that is written, and those before it.
+/// The current log file and its rotation state.
 #[derive(Debug)]
 pub(super) struct LogFile {
     file: File,
@@ -29,11 +29,11 @@ pub(super) struct LogFile {
     limit: Option<LogLimit>,
     /// Bytes in the file; counted only with a limit.
     size: u64,
-    /// Its lines and those before it; counted only with a limit.
+    /// Line counts of this file and of earlier files; tracked only with a limit.
     lines: LineCount,
-    /// The last record was cut: the next one begins a new line, so that no more than one is lost.
+    /// The last record was only partly written. The next one starts a new line, so that only one record is lost.
     torn: bool,
-    /// Lines that are missing at the end, until the log itself says so.
+    /// Dropped lines that have not yet been reported in the log.
     lost: Option<LostLines>,
 }
 
@@ -46,7 +46,7 @@ struct LostLines {
 }
 
 impl LogFile {
-    /// Appends to what is there.
+    /// Opens the log for appending.
     pub(super) fn open(path: &Path, limit: Option<LogLimit>) -> Result<Self, Errno> {
         let opened = open(path).and_then(|file| {
             let size = file.metadata()?.len();
@@ -54,7 +54,7 @@ impl LogFile {
         });
         let (file, size) = opened.map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::IO))?;
         let mut last = [b'\n'];
-        // What cannot be read is as good as whole.
+        // If the last byte cannot be read, assume that the last record is complete.
         let _ = file.read_at(&mut last, size.saturating_sub(1));
         Ok(Self {
             lines: limit.map(|_| LineCount::load(&file, size)).unwrap_or_default(),
@@ -67,13 +67,13 @@ impl LogFile {
         })
     }
 
-    /// Appends whole records. Without room on the disk they are lost, and the container goes on; the log tells how many there were
-    /// as soon as it can.
+    /// Appends complete records. If the disk is full they are dropped and the container keeps running; their
+    /// count is logged as soon as possible.
     pub(super) fn append(&mut self, records: &[u8]) {
         let Some(limit) = self.limit else {
             return self.write(records);
         };
-        // A batch goes into one file as far as that has room.
+        // Write the batch to the current file up to its size limit, then rotate.
         let (mut start, mut offset) = (0, 0);
         let mut used = self.size;
         for record in records.split_inclusive(|byte| *byte == b'\n') {
@@ -91,12 +91,12 @@ impl LogFile {
         self.write(&records[start..]);
     }
 
-    /// Whether lines are missing of which the log does not tell yet.
+    /// Whether lines were dropped and the log has no notice of it yet.
     pub(super) fn has_unreported_loss(&self) -> bool {
         self.lost.is_some()
     }
 
-    /// Tells of missing lines, if that was not tried just now. False while it is still to be done.
+    /// Retries the dropped-lines notice, unless it was tried recently. Returns false while it is still pending.
     pub(super) fn retry_loss_notice(&mut self, now: Instant) -> bool {
         if self
             .lost
@@ -105,7 +105,7 @@ impl LogFile {
         {
             return false;
         }
-        // Nobody reads one that was removed.
+        // A deleted log file needs no notice.
         self.write_loss_notice() || self.file.metadata().is_ok_and(|found| found.nlink() == 0)
     }
 
@@ -120,7 +120,7 @@ impl LogFile {
         }
     }
 
-    /// Puts a record in the place of the missing ones. False while there is no room for it.
+    /// Writes a record that says how many lines were dropped. Returns false if the write fails.
     fn write_loss_notice(&mut self) -> bool {
         let Some(mut lost) = self.lost.take() else {
             return true;
@@ -140,7 +140,7 @@ impl LogFile {
         written
     }
 
-    /// Writes records as far as there is room. The error has those that are lost, the one that was cut too.
+    /// Writes as many records as fit. The error counts the lost records, including a partly written one.
     fn write_records(&mut self, records: &[u8]) -> Result<(), LostLines> {
         let (end, mut result) = if self.torn {
             self.write_some(b"\n")
@@ -164,7 +164,7 @@ impl LogFile {
         })
     }
 
-    /// How many bytes were written, and why not all.
+    /// Returns the number of bytes written, and the error if the write was short.
     fn write_some(&mut self, bytes: &[u8]) -> (usize, io::Result<()>) {
         let mut written = 0;
         while written < bytes.len() {
@@ -178,31 +178,31 @@ impl LogFile {
         (written, Ok(()))
     }
 
-    /// The file is full. What cannot be renamed or made stays as it is: the log grows then, and nothing is lost.
+    /// Rotates a full log. If a rename or create fails, the current file keeps growing and nothing is lost.
     fn rotate(&mut self, limit: LogLimit) {
         if limit.max_files < 2 {
-            // Without room for another one it is emptied.
+            // Truncate the file if a new one cannot be created.
             if self.replace().is_err() && self.file.set_len(0).is_ok() {
                 self.reset(self.lines.next(&self.file));
             }
             return;
         }
         for number in (1..limit.max_files - 1).rev() {
-            // Those that are not there yet are no failure.
+            // Rotated files may not exist yet.
             let _ = fs::rename(numbered(&self.path, number), numbered(&self.path, number + 1));
         }
         if fs::rename(&self.path, numbered(&self.path, 1)).is_ok() {
-            // Without another one it goes on under its new name.
+            // If a new file cannot be created, keep writing to the renamed one.
             let _ = self.replace();
         }
     }
 
-    /// Puts an empty file in the place of the one that is full. Whoever reads that has it until its end.
+    /// Replaces the full log file with an empty one. Current readers can still read the old file to its end.
     fn replace(&mut self) -> io::Result<()> {
         let mut name = OsString::from(&self.path);
         name.push(".new");
         let file = open(Path::new(&name))?;
-        // Noted before anybody can open it.
+        // Record the line count before readers can open the file.
         let lines = self.lines.next(&file);
         fs::rename(&name, &self.path)?;
         self.file = file;
@@ -210,7 +210,7 @@ impl LogFile {
         Ok(())
     }
 
-    /// The file is an empty one.
+    /// Resets the counters for an empty file.
     fn reset(&mut self, lines: LineCount) {
         (self.lines, self.size, self.torn) = (lines, 0, false);
     }
@@ -227,7 +227,7 @@ impl Drop for LogFile {
 fn open(path: &Path) -> std::io::Result<File> {
     let mut options = OpenOptions::new();
     options.read(true).append(true).create(true).mode(MODE);
-    // What is no file must not hold all others up.
+    // A FIFO or device at this path must not block the event loop.
     let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY;
     let file = options.custom_flags(flags.bits().cast_signed()).open(path)?;
     Ok(move_to_high_fd(file.into()).into())
@@ -249,7 +249,7 @@ mod tests {
         files.map_while(|path| fs::read_to_string(path).ok()).collect()
     }
 
-    /// The lines of a file, and of records what they say.
+    /// Returns a file's lines, with JSON records reduced to their `log` field.
     fn messages(path: &Path) -> Vec<String> {
         let message = |line: &str| {
             let record: serde_json::Value = serde_json::from_str(line).ok()?;
@@ -272,12 +272,15 @@ mod tests {
         log.append(b"4\n");
         assert!(log.has_unreported_loss() && !log.retry_loss_notice(Instant::now() + NOTICE_RETRY_INTERVAL));
         log.file = open(&path).unwrap();
-        assert!(!log.retry_loss_notice(Instant::now()), "it was tried just now");
+        assert!(
+            !log.retry_loss_notice(Instant::now()),
+            "the retry interval has not elapsed"
+        );
         log.append(b"5\n");
         assert!(!log.has_unreported_loss());
         let missing = "berth: 3 lines are missing here: No space left on device (os error 28)\n";
         assert_eq!(messages(&path), ["1", missing, "5"]);
-        // A silent container has nothing to append.
+        // The notice must also be written when the container produces no more output.
         log.file = File::options().write(true).open("/dev/full").unwrap();
         log.append(b"6\n");
         log.file = open(&path).unwrap();
@@ -293,7 +296,7 @@ mod tests {
         let mut log = LogFile::open(&path, None).unwrap();
         log.append(b"1\n");
         assert_eq!(messages(&path), ["whole", "cu", "1"]);
-        // Takes a page, and then nothing.
+        // This pipe accepts one page and is then full.
         let (_reader, writer) = rustix::pipe::pipe_with(rustix::pipe::PipeFlags::NONBLOCK).unwrap();
         let space = rustix::pipe::fcntl_setpipe_size(&writer, 4096).unwrap();
         log.file = File::from(writer);
@@ -317,7 +320,7 @@ mod tests {
         drop(log);
         LogFile::open(&path, limit).unwrap().append(b"5\n6\n");
         assert_eq!(before(1), Some(4));
-        // Of a keeper that did not live to note it.
+        // Simulate a keeper that died before saving the line count.
         fs::write(&path, "6\n7\n").unwrap();
         LogFile::open(&path, limit).unwrap().append(b"8\n9\n");
         assert_eq!(lines_before(&File::open(&path).unwrap()), Some(8));
@@ -338,7 +341,7 @@ mod tests {
             log.append(format!("{number}\n").as_bytes());
         }
         assert_eq!(contents(&path), ["6\n", "4\n5\n", "2\n3\n"]);
-        // A batch over several files, after a restart.
+        // A batch that spans several files, after a restart.
         let mut log = LogFile::open(&path, limit(3)).unwrap();
         log.append(b"7\n8\n9\na\nb\n");
         assert_eq!(contents(&path), ["a\nb\n", "8\n9\n", "6\n7\n"]);

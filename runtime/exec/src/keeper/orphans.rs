@@ -1,32 +1,33 @@
-//! Children that the keeper was never told of.
+//! Reaps child processes whose PIDs were never reported to the keeper.
 //!
-//! A stage that goes on as another process can be killed between that one's birth and the word of it, for memory as a rule.
-//! The other one is a child of the keeper all the same. Nobody would take its end, and a pid namespace does not end before
-//! all ends in it are taken: the container would be there for ever.
+//! A stage can be killed, usually by the OOM killer, after forking its successor but before reporting that
+//! PID. The successor is still the keeper's child. If it were not reaped, its PID namespace could never exit
+//! and the container would hang forever.
 
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
 
-/// The process groups that have such children. Every stage has a group of its own, and leaves it only when it is known.
+/// Process groups that contain unreported children. Each stage has its own group and leaves it only once the
+/// keeper knows its PID.
 #[derive(Debug, Default)]
 pub(super) struct OrphanGroups(Vec<Pid>);
 
 impl OrphanGroups {
-    /// After the end of a stage that came to nothing. True when somebody is left, who is to be asked for until he is not.
+    /// Checks a failed stage's process group. Returns true if orphans remain and must be polled until they are gone.
     pub(super) fn track(&mut self, stage: i32) -> bool {
         let group = Pid::from_raw(stage);
         self.0.extend(group.filter(|group| reap_or_kill(*group)));
         !self.0.is_empty()
     }
 
-    /// Whether some are still there.
+    /// Reaps orphans, and returns whether any remain.
     pub(super) fn poll(&mut self) -> bool {
         self.0.retain(|group| reap_or_kill(*group));
         !self.0.is_empty()
     }
 }
 
-/// Ends what is in the group; false when nothing is.
+/// Reaps or kills the group's processes. Returns false if the group is empty.
 fn reap_or_kill(group: Pid) -> bool {
     loop {
         match waitid(
@@ -35,7 +36,7 @@ fn reap_or_kill(group: Pid) -> bool {
         ) {
             Ok(Some(_)) | Err(Errno::INTR) => {}
             Ok(None) => {
-                // It is there, so the group is still its own.
+                // A child is still in the group, so the group ID has not been reused.
                 let _ = kill_process_group(group, Signal::KILL);
                 return true;
             }
@@ -63,7 +64,7 @@ mod tests {
         assert!(orphan_groups.track(group));
         let deadline = Instant::now() + Duration::from_secs(20);
         while orphan_groups.poll() {
-            assert!(Instant::now() < deadline, "it is still there");
+            assert!(Instant::now() < deadline, "the orphan was not reaped");
             std::thread::yield_now();
         }
         let error = child.wait().unwrap_err();

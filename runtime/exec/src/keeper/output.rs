@@ -1,4 +1,4 @@
-//! What containers say: into the log, and to whoever is attached.
+//! Copies container output to the log and to attached clients.
 
 use std::os::fd::AsFd;
 use std::time::SystemTime;
@@ -10,17 +10,17 @@ use super::Keeper;
 use super::poller::Source;
 use crate::log::{Stream, rfc3339};
 
-/// What is still read of an output after the end of its container, in pieces: more than a pipe holds. A process
-/// elsewhere that has been handed the pipe could go on for ever.
+/// Maximum chunks read after a container exits; more than a pipe holds. Limited because an outside process
+/// that holds the pipe could write forever.
 const MAX_DRAIN_CHUNKS: usize = 32;
 
 impl Keeper {
-    /// One piece of output.
+    /// Forwards one chunk of output.
     pub(super) fn read_output(&mut self, id: &str, stream: Stream) {
         self.read_chunk(id, stream);
     }
 
-    /// Reads one piece; false when there is none now.
+    /// Reads one chunk; returns false if no data is available.
     fn read_chunk(&mut self, id: &str, stream: Stream) -> bool {
         let Some(container) = self.containers.get_mut(id) else {
             return false;
@@ -49,7 +49,7 @@ impl Keeper {
         true
     }
 
-    /// The last line may have no end.
+    /// Closes an output stream and logs its last line, which may lack a newline.
     fn close_output(&mut self, id: &str, stream: Stream) {
         let Some(container) = self.containers.get_mut(id) else {
             return;
@@ -64,7 +64,7 @@ impl Keeper {
         self.has_deadlines |= container.append(&records);
     }
 
-    /// Everything that a container said before it ended.
+    /// Drains and closes the output of an exited container.
     pub(super) fn finish_output(&mut self, id: &str) {
         for stream in Stream::BOTH {
             for _ in 0..MAX_DRAIN_CHUNKS {
@@ -80,7 +80,7 @@ impl Keeper {
         }
     }
 
-    /// Outputs of a container are read unless a client has too much waiting.
+    /// Pauses reading a container's output while any client has too much queued, and resumes afterwards.
     pub(super) fn apply_backpressure(&mut self, id: &str) {
         let full = self.clients.values().any(|client| client.blocks_output_of(id));
         let Some(container) = self.containers.get_mut(id) else {
@@ -94,7 +94,7 @@ impl Keeper {
                 (true, Some(_)) => pipe.unwatch(&mut self.poller),
                 (false, None) => {
                     let source = Source::Output(id.to_owned(), stream);
-                    // Without memory for it the output stays unread until a client reads the next piece.
+                    // If epoll is out of memory, this is retried when a client next reads a chunk.
                     pipe.token = self.poller.watch(pipe.fd.as_fd(), source, EventFlags::IN).ok();
                 }
                 (true, None) | (false, Some(_)) => {}

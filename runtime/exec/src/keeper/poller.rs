@@ -1,4 +1,4 @@
-//! Which descriptors the keeper waits for.
+//! The keeper's epoll wrapper.
 
 use std::collections::HashMap;
 use std::os::fd::{BorrowedFd, OwnedFd};
@@ -11,33 +11,33 @@ use rustix::io::Errno;
 
 use crate::log::Stream;
 
-/// Events taken at a time; the rest comes with the next call.
+/// Maximum events returned by one `epoll_wait`.
 const MAX_EVENTS: usize = 64;
 
-/// What a descriptor belongs to.
+/// The source of an epoll event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Source {
     Listener,
     Daemon,
-    /// What a stage says about itself.
+    /// A stage's status report channel.
     Report(String),
-    /// The end of a process that has handed over.
+    /// The pidfd of an intermediate process that has forked its successor.
     Helper(u64),
-    /// A container's end.
+    /// The pidfd of a container's process.
     Process(String),
     Output(String, Stream),
     Input(String),
     Client(u64),
 }
 
-/// A place in the poller.
+/// Identifies an epoll registration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Token(u64);
 
 #[derive(Debug)]
 pub(super) struct Poller {
     epoll: OwnedFd,
-    /// A number is never used twice, so an event that comes late belongs to nobody.
+    /// Tokens are never reused, so a stale event matches no source.
     sources: HashMap<u64, Source>,
     next: u64,
 }
@@ -60,8 +60,8 @@ impl Poller {
         let number = self.next;
         self.next += 1;
         let flags = if matches!(source, Source::Process(_) | Source::Helper(_)) {
-            // One that ended while it is traced is its tracer's until that lets go, which is told again. Asked all the time
-            // the keeper would do nothing else.
+            // Edge-triggered: a traced process that exits cannot be reaped until its tracer releases it,
+            // which raises another event. Level-triggered polling would spin.
             flags | EventFlags::ET
         } else {
             flags
@@ -76,17 +76,17 @@ impl Poller {
     }
 
     pub(super) fn change(&mut self, fd: BorrowedFd<'_>, token: Token, flags: EventFlags) {
-        // Cannot fail for a descriptor that is watched; if it did, the next event would come too often or not at all.
+        // Cannot fail for a registered descriptor; if it did, events would be spurious or missed.
         let _ = epoll::modify(&self.epoll, fd, EventData::new_u64(token.0), flags);
     }
 
     pub(super) fn unwatch(&mut self, fd: BorrowedFd<'_>, token: Token) {
-        // Closing alone would not do: a stage may have a copy.
+        // Closing the descriptor is not enough: a stage may hold a duplicate.
         let _ = epoll::delete(&self.epoll, fd);
         self.sources.remove(&token.0);
     }
 
-    /// What has happened; nothing after the timeout.
+    /// Waits for events. Returns an empty list on timeout.
     pub(super) fn wait(&mut self, timeout: Option<Duration>) -> Result<Vec<(Source, EventFlags)>, Errno> {
         let timeout = timeout.and_then(|timeout| Timespec::try_from(timeout).ok());
         let mut events = Vec::with_capacity(MAX_EVENTS);

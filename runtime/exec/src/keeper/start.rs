@@ -1,4 +1,4 @@
-//! Starting a container: the plan becomes a process.
+//! Starts a container's process from its launch plan.
 
 use std::fs::File;
 use std::io::{Read, Seek};
@@ -29,16 +29,16 @@ use crate::reexec::{self, Reexec};
 use crate::stage::{self, Launch};
 use crate::sys::{Fork, Namespaces};
 
-/// The longest plan that is read, in bytes: some thousand environment variables. A longer one is refused.
+/// Maximum size of a launch plan: enough for a few thousand environment variables. Larger plans are rejected.
 const MAX_PLAN_BYTES: u64 = 8 * 1024 * 1024;
 
-/// The most containers at a time; the next start is refused.
+/// Maximum number of containers; further starts are rejected.
 const MAX_CONTAINERS: usize = 4096;
 
-/// Messages of a report that are read in one turn: whoever sends more has to wait for everybody else's.
+/// Maximum messages read from one stage per event loop iteration, so that it cannot starve the others.
 const MAX_MESSAGES_PER_POLL: usize = 32;
 
-/// How long a stage may take; then it is killed. It waits for nothing but disks.
+/// How long a stage may take before it is killed. It only waits for disk I/O.
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Keeper {
@@ -74,7 +74,7 @@ impl Keeper {
             return Err(StartFailure::plan("its deadline has passed"));
         }
         if self.containers.contains_key(&plan.id) {
-            return Err(StartFailure::plan("a container of this id is there already"));
+            return Err(StartFailure::plan("a container with this id already exists"));
         }
         if self.containers.len() >= MAX_CONTAINERS {
             return Err(StartFailure::plan(format!(
@@ -91,7 +91,9 @@ impl Keeper {
             inputs.joined.push((kind, self.pidfd_of(other)?));
         }
         if inputs.gate.is_some() && reexec::may_be_traced(&plan) {
-            return Err(StartFailure::plan("a stage that begins anew takes no gate"));
+            return Err(StartFailure::plan(
+                "a re-executed stage cannot wait on a network gate",
+            ));
         }
         let reexec =
             reexec::may_be_traced(&plan).then(|| Reexec::new(plan_file.as_fd(), &inputs, self.open_files));
@@ -111,7 +113,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// One that nobody wants any more and that is dying makes room for the next of its id.
+    /// Waits for a discarded, dying container to exit, so that its ID can be reused.
     fn reap_forgotten(&mut self, id: &str) {
         if let Some(dying) = self.containers.get(id).filter(|container| container.forgotten) {
             dying.wait_for_exit();
@@ -119,7 +121,7 @@ impl Keeper {
         }
     }
 
-    /// The first process of a container that runs.
+    /// Returns a pidfd for a running container's main process.
     fn pidfd_of(&self, id: &str) -> Result<OwnedFd, StartFailure> {
         let container = self.containers.get(id);
         let runs = |container: &&Container| {
@@ -133,7 +135,7 @@ impl Keeper {
         copy.map_err(copy_failed)
     }
 
-    /// Makes the process and everything that the keeper has of it.
+    /// Spawns the stage process and sets up the keeper's state for it.
     fn spawn_stage(
         &mut self,
         number: u64,
@@ -168,7 +170,7 @@ impl Keeper {
         };
         let spawned = fork.run(&mut self.child_stack);
         let pid = spawned.map_err(failed(KeeperStep::Clone))?;
-        // The other ends are the stage's alone from here on.
+        // Close our copies of the stage's descriptors.
         drop(launch);
         let process = SpawnedProcess {
             pid,
@@ -176,7 +178,7 @@ impl Keeper {
             streams: ours,
         };
         let watched = process.watch(&mut self.poller, &plan.id).map_err(|errno| {
-            // Not a process that nobody waits for.
+            // Kill and reap the process rather than leave it unsupervised.
             let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
             let _ = waitid(WaitId::Pid(pid), WaitIdOptions::EXITED);
             keeper_failed(KeeperStep::Clone, errno)
@@ -213,7 +215,7 @@ impl Keeper {
         })
     }
 
-    /// A stage says how far it is, or what went wrong, and closes its end when it is the command.
+    /// Reads a stage's progress and error messages. The socket closes when the stage execs the command.
     pub(super) fn read_report(&mut self, id: &str) {
         let mut buffer = [0; MAX_STAGE_MESSAGE_BYTES];
         for _ in 0..MAX_MESSAGES_PER_POLL {
@@ -238,9 +240,9 @@ impl Keeper {
         Some(&mut self.containers.get_mut(id)?.phase)
     }
 
-    /// None when it makes no sense, or cannot be dealt with: then it counts as killed.
-    /// Once it is among the processes of a container, these may make it say what they like: then it counts for itself
-    /// alone, and brings neither processes nor terminals any more.
+    /// Handles a stage message. Returns `None` if it is invalid or cannot be handled; the stage then counts
+    /// as killed. Inside a container, other processes can forge the stage's messages, so from then on they
+    /// affect only the stage itself and cannot add processes or terminals.
     fn on_stage_message(&mut self, id: &str, decoded: Option<StageMessage>, message: Received) -> Option<()> {
         let container = self.containers.get_mut(id)?;
         let Phase::Starting {
@@ -254,7 +256,7 @@ impl Keeper {
         };
         let (born, has_terminal) = (*born, container.terminal.is_some());
         if message.sender?.as_raw_nonzero().get() != container.pid {
-            // Somebody who has taken hold of it: what it says itself still counts.
+            // Ignore messages from any other process that obtained the socket.
             return Some(());
         }
         match decoded? {
@@ -270,10 +272,10 @@ impl Keeper {
         Some(())
     }
 
-    /// Another process goes on for the one that was born here; both are children of the keeper.
+    /// Switches to tracking the process that the stage forked as its successor. Both are children of the keeper.
     fn adopt_successor(&mut self, id: &str, pid: i32) -> Option<()> {
         let pid = Pid::from_raw(pid)?;
-        // A child stays what its number means until it is reaped, and only this loop reaps.
+        // A child's PID cannot be reused until it is reaped, and only this event loop reaps.
         let pidfd = pidfd_open(pid, PidfdFlags::empty()).ok();
         let source = || Source::Process(id.to_owned());
         let process = pidfd.and_then(|pidfd| watch(&mut self.poller, pidfd, source()).ok());
@@ -303,7 +305,7 @@ impl Keeper {
         Some(())
     }
 
-    /// The keeper's end of a terminal: output, input and size.
+    /// Takes the PTY master, used for output, input and resizing.
     fn take_terminal(&mut self, id: &str, master: OwnedFd) -> Result<(), Errno> {
         let copy = || master.try_clone().map_err(|_| Errno::MFILE);
         let Some(container) = self
@@ -324,7 +326,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Nothing more will be said.
+    /// Completes or fails the start once the stage's report has ended.
     pub(super) fn finish_start(&mut self, id: &str) {
         let Some(container) = self.containers.get_mut(id) else {
             return;
@@ -363,7 +365,7 @@ impl Keeper {
             }
             (None, false) => StartFailure::Died { signal: None, late },
         };
-        // Answered when the process is gone, so that nothing of it is in the way of those who undo the rest.
+        // Respond only after the process has exited, so that it cannot block the daemon's rollback.
         container.kill();
         container.failed = Some((number, failure));
         container.phase = Phase::Failed;
@@ -375,7 +377,7 @@ fn open_log(plan: &Plan) -> Result<Option<LogFile>, Errno> {
     plan.log_path.as_deref().map(open).transpose()
 }
 
-/// What a process is born with.
+/// The namespaces that `clone` creates for the stage.
 fn namespaces(plan: &Plan) -> Namespaces {
     if plan.exec_target().is_some() || plan.user_namespace().is_some() {
         return Namespaces::NONE;
@@ -383,7 +385,7 @@ fn namespaces(plan: &Plan) -> Namespaces {
     own_namespaces(plan)
 }
 
-/// The keeper's ends of the streams, and the stage's.
+/// The keeper's and the stage's ends of the stdio pipes.
 #[derive(Debug, Default)]
 struct Streams {
     ours: KeeperStreams,
@@ -396,14 +398,14 @@ struct KeeperStreams {
     outputs: Option<(OwnedFd, OwnedFd)>,
 }
 
-/// A process as it was born, with the keeper's ends of everything.
+/// A newly spawned stage and the keeper's ends of its descriptors.
 struct SpawnedProcess {
     pid: Pid,
     report: OwnedFd,
     streams: KeeperStreams,
 }
 
-/// The same, in the poller.
+/// A spawned stage whose descriptors are registered with epoll.
 struct WatchedProcess {
     process: WatchedFd,
     report: WatchedFd,
@@ -443,8 +445,8 @@ fn new_input(pipe: OwnedFd, kind: Stdin) -> Input {
     }
 }
 
-/// Pipes; a terminal is made by the stage. With an owner they are root's of a container: it opens them by their names in
-/// `/proc` too, and gives them to its users.
+/// Creates the stdio pipes, unless the stage will create a terminal. `owner` is the container's root user,
+/// which must own them to reopen them through `/proc` or chown them to other users.
 fn streams(stdin: Stdin, has_terminal: bool, owner: Option<(u32, u32)>) -> Result<Streams, Errno> {
     if has_terminal {
         return Ok(Streams::default());
@@ -467,7 +469,7 @@ fn streams(stdin: Stdin, has_terminal: bool, owner: Option<(u32, u32)>) -> Resul
     })
 }
 
-/// The keeper's end tells who has sent what.
+/// Creates the report socket pair, with `SO_PASSCRED` so that the keeper can identify each sender.
 fn report_socket() -> Result<(OwnedFd, OwnedFd), Errno> {
     let (ours, theirs) = socketpair(
         AddressFamily::UNIX,
@@ -479,10 +481,10 @@ fn report_socket() -> Result<(OwnedFd, OwnedFd), Errno> {
     Ok((ours, theirs))
 }
 
-/// What comes with a start.
+/// The plan and descriptors of a start request.
 struct StartRequest {
     plan: Plan,
-    /// The plan's file.
+    /// The memfd that holds the serialised plan.
     plan_file: OwnedFd,
     inputs: PlanInputs,
 }
@@ -512,7 +514,7 @@ pub(crate) fn parse_plan(file: OwnedFd) -> Result<Plan, StartFailure> {
     let length = file
         .metadata()
         .map_or(0, |metadata| metadata.len().min(MAX_PLAN_BYTES));
-    // One more, so that its end is seen without another piece.
+    // One extra byte, so that detecting EOF needs no reallocation.
     let mut bytes = Vec::with_capacity(usize::try_from(length).unwrap_or_default() + 1);
     let read = file
         .rewind()
@@ -558,7 +560,7 @@ fn prepare_failure(error: PrepareError) -> StartFailure {
     }
 }
 
-/// The keeper's end does not block; the container's does.
+/// Creates an output pipe. Only the keeper's end is non-blocking.
 fn output_pipe() -> Result<(OwnedFd, OwnedFd), Errno> {
     let (ours, theirs) = pipe_with(PipeFlags::CLOEXEC)?;
     rustix::fs::fcntl_setfl(&ours, OFlags::NONBLOCK)?;
@@ -585,7 +587,7 @@ fn watch(poller: &mut Poller, fd: OwnedFd, source: Source) -> Result<WatchedFd, 
     })
 }
 
-/// The cgroup that the process is to be born in, if the plan names one.
+/// Opens the cgroup for `CLONE_INTO_CGROUP`, if the plan names one.
 fn initial_cgroup(plan: &Plan) -> Result<Option<OwnedFd>, Errno> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let open = |path| rustix::fs::open(path, flags, Mode::empty());

@@ -1,5 +1,5 @@
-//! The control groups of running containers: freezing, changed limits, counters, processes. Each is named by its
-//! directory relative to the mount points, [`berth_plan::cgroup_of`].
+//! Cgroup operations on running containers: freezing, limit updates, usage and process lists. A cgroup is
+//! identified by its path relative to the cgroup mount; see [`berth_plan::cgroup_of`].
 
 use std::path::{Path, PathBuf};
 
@@ -12,23 +12,23 @@ use crate::host_info::cgroup_layout;
 use crate::keeper_discovery;
 
 impl Launcher {
-    /// Stops every process of a container where it is. Returns when they have stopped.
+    /// Freezes all processes of a container and waits until they have stopped.
     ///
     /// # Errors
-    /// When there is no such group, or [`ExecError::NotFrozen`] when a process does not stop; all run on then.
+    /// When the cgroup does not exist, or [`ExecError::NotFrozen`] if a process does not stop; all then keep running.
     pub fn freeze(&self, group: &Path) -> Result<(), ExecError> {
         freezer(group)?.freeze()
     }
 
-    /// Lets the processes of a container go on.
+    /// Resumes a frozen container.
     ///
     /// # Errors
-    /// When there is no such group.
+    /// When the cgroup does not exist.
     pub fn thaw(&self, group: &Path) -> Result<(), ExecError> {
         freezer(group)?.thaw()
     }
 
-    /// Whether a container is frozen; one that is not there is not.
+    /// Whether a container is frozen; false if its cgroup does not exist.
     #[must_use]
     pub fn is_frozen(&self, group: &Path) -> bool {
         freezer(group)
@@ -36,28 +36,28 @@ impl Launcher {
             .unwrap_or(false)
     }
 
-    /// Writes changed limits, in their order.
+    /// Writes updated resource limits, in order.
     ///
     /// # Errors
-    /// The file that the kernel refused; those before it have been written.
+    /// Names the control file whose write failed; earlier writes stay in effect.
     pub fn set_limits(&self, steps: &[HostStep]) -> Result<(), ExecError> {
         host::run_steps(steps, &self.published, None)
             .map(drop)
             .map_err(|failed| failed.source)
     }
 
-    /// What a container has used so far.
+    /// Reads a container's resource usage.
     ///
     /// # Errors
-    /// When the host's control groups are not understood.
+    /// When the host's cgroup layout cannot be determined.
     pub fn usage(&self, group: &Path) -> Result<Usage, ExecError> {
         Ok(host::usage(&cgroup_layout()?, group))
     }
 
-    /// The processes in a container, by their numbers on the host, in no order.
+    /// The host PIDs of a container's processes, unordered.
     ///
     /// # Errors
-    /// When the host's control groups are not understood.
+    /// When the host's cgroup layout cannot be determined.
     pub fn processes(&self, group: &Path) -> Result<Vec<u32>, ExecError> {
         let layout = cgroup_layout()?;
         let mount = match &layout {
@@ -70,8 +70,8 @@ impl Launcher {
         Ok(mount.map_or_else(Vec::new, |mount| host::processes(&mount.join(group))))
     }
 
-    /// A frozen process cannot be killed: whoever ends all containers lets them go on first. These are those below the
-    /// engine's own directory, also such that nobody knows; of others only the engine knows where they are.
+    /// Thaws all cgroups under the engine's, including untracked ones, because frozen processes cannot be
+    /// killed. The engine must thaw containers with another cgroup parent itself.
     pub(super) fn thaw_all(&self) {
         let Ok(layout) = cgroup_layout() else {
             return;
@@ -85,7 +85,7 @@ impl Launcher {
         }
     }
 
-    /// Lets a container go on if it is frozen, because it is to be killed.
+    /// Thaws a container if it is frozen, so that it can be killed.
     pub fn thaw_if_frozen(&self, group: &Path) {
         if self.is_frozen(group)
             && let Err(error) = self.thaw(group)
@@ -94,8 +94,7 @@ impl Launcher {
         }
     }
 
-    /// Removes the engine's own directory; those that containers asked for as their parents stay. The keeper has been told to
-    /// end.
+    /// Removes the engine's cgroup after the keeper was asked to exit. Custom cgroup parents of containers are kept.
     pub(super) fn remove_cgroups(&self) -> Result<(), ExecError> {
         let keeper_cgroups = keeper_cgroups(&self.config.cgroup_parent)?;
         host::kill_and_remove(&keeper_cgroups.iter().map(PathBuf::as_path).collect::<Vec<_>>())?;
@@ -109,13 +108,14 @@ impl Launcher {
         removed.fold(Ok(()), Result::and)
     }
 
-    /// The engine's own directory, relative to the mount points.
+    /// The engine's cgroup, relative to the cgroup mount.
     fn engine_cgroup(&self) -> &Path {
         Path::new(self.config.cgroup_parent.trim_start_matches('/'))
     }
 }
 
-/// Where the keeper is: of version 1 only the trees without controllers, by which service managers know their processes.
+/// The keeper's cgroups. On v1, only those in hierarchies without controllers, which service managers use to
+/// track processes.
 pub(super) fn keeper_cgroups(parent: &str) -> Result<Vec<PathBuf>, ExecError> {
     let group = Path::new(parent.trim_start_matches('/')).join(keeper_discovery::KEEPER_CGROUP);
     Ok(match cgroup_layout()? {

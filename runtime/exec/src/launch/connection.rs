@@ -1,4 +1,4 @@
-//! A connection to the keeper: requests and their answers, and reports in between.
+//! A connection to the keeper, carrying requests, responses and exit events.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -18,21 +18,21 @@ use crate::protocol::{
     ContainerRecord, KeeperCommand, MAX_MESSAGE_BYTES, Message, Request, Response, VERSION, decode, encode,
 };
 
-/// How long an answer may take: longer than the keeper gives a start. Then the request counts as failed.
+/// How long to wait for a response. Longer than the keeper's start timeout.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long the keeper may leave a message in the socket, or the greeting unanswered.
+/// Timeout for sending a message and for receiving the handshake response.
 const SOCKET_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long the keeper may take to kill everything and end.
+/// How long the keeper may take to kill all containers and exit.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The exit code of a container whose end nobody saw.
+/// The exit code reported when the real one is unknown.
 const UNKNOWN_EXIT_CODE: i32 = 255;
 
 type ResponseWithDescriptor = (Response, Option<OwnedFd>);
 
-/// What a keeper knows beyond the first form of its protocol.
+/// Optional protocol features that the keeper supports.
 #[derive(Debug, Default)]
 pub(super) struct KeeperFeatures {
     pub(super) deadlines: bool,
@@ -47,21 +47,21 @@ pub(super) struct Connection {
     replaced: AtomicBool,
     closed: AtomicBool,
     pub(super) features: KeeperFeatures,
-    /// Who waits for which answer. One slot each, so the reader never waits for them.
+    /// Response channels by request ID. Each has capacity 1, so the reader thread never blocks.
     pending: Mutex<BTreeMap<u64, SyncSender<ResponseWithDescriptor>>>,
-    /// Containers whose end is still to be reported.
+    /// Containers whose exit has not been reported yet.
     running: Mutex<BTreeSet<String>>,
-    /// Ends with the reader.
+    /// Disconnects when the reader thread exits.
     reader_done: Mutex<Receiver<()>>,
 }
 
 impl Connection {
-    /// Greets the keeper behind the socket.
+    /// Performs the handshake with the keeper and starts the reader thread.
     pub(super) fn handshake(
         socket: OwnedFd,
         reports: SyncSender<KeeperEvent>,
     ) -> Result<(Arc<Self>, Vec<ContainerRecord>), ExecError> {
-        let failed = || ExecError::io("greeting the keeper");
+        let failed = || ExecError::io("handshake with the keeper");
         set_socket_timeout(&socket, Timeout::Send, Some(SOCKET_TIMEOUT)).map_err(failed())?;
         set_socket_timeout(&socket, Timeout::Recv, Some(SOCKET_TIMEOUT)).map_err(failed())?;
         send(
@@ -108,17 +108,17 @@ impl Connection {
         self.replaced.load(Ordering::Acquire)
     }
 
-    /// The end of this container is to be reported from now on.
+    /// Registers a container whose exit must be reported.
     pub(super) fn track(&self, id: &str) {
         lock(&self.running).insert(id.to_owned());
     }
 
-    /// It never ran.
+    /// Unregisters a container that failed to start.
     pub(super) fn untrack(&self, id: &str) {
         lock(&self.running).remove(id);
     }
 
-    /// Sends a request and waits for its answer.
+    /// Sends a request and waits for the response.
     pub(super) fn request(
         &self,
         ask: KeeperCommand,
@@ -146,12 +146,12 @@ impl Connection {
         response
     }
 
-    /// Sends a request whose answer nobody waits for.
+    /// Sends a request without waiting for the response.
     pub(super) fn send(&self, ask: KeeperCommand) -> Result<(), ExecError> {
         send(&self.socket, self.next.fetch_add(1, Ordering::Relaxed), ask, &[])
     }
 
-    /// Has the keeper kill everything and end, and waits for that.
+    /// Asks the keeper to kill all containers and exit, and waits until it has.
     pub(super) fn stop_keeper(&self) -> Result<(), ExecError> {
         self.closed.store(true, Ordering::Release);
         self.send(KeeperCommand::End)?;
@@ -163,10 +163,10 @@ impl Connection {
         }
     }
 
-    /// Ends the connection; containers run on.
+    /// Closes the connection; containers keep running.
     pub(super) fn close(&self) {
         self.closed.store(true, Ordering::Release);
-        // One that has ended already needs no end.
+        // The socket may already be closed.
         let _ = shutdown(&self.socket, Shutdown::Both);
     }
 
@@ -176,7 +176,7 @@ impl Connection {
             channel::receive(self.socket.as_fd(), &mut buffer, RecvFlags::empty())
         {
             let Some(message) = decode(&buffer[..count]) else {
-                tracing::error!("a message of the keeper is not understood");
+                tracing::error!("malformed message from the keeper");
                 break;
             };
             self.handle_message(message, descriptors, reports);
@@ -192,13 +192,13 @@ impl Connection {
             } => {
                 let waiting = lock(&self.pending).remove(&number);
                 if let Some(waiting) = waiting {
-                    // Whoever has given up needs no answer.
+                    // The caller may have timed out.
                     let _ = waiting.try_send((response, descriptors.into_iter().next()));
                 }
             }
             Message::Exited { id, exit: ended } => {
                 lock(&self.running).remove(&id);
-                // Without anybody to report to, the keeper still knows.
+                // If the receiver is gone, the keeper still retains the exit status.
                 let _ = reports.send(KeeperEvent::Exited {
                     id,
                     exit: exit(ended),
@@ -209,7 +209,7 @@ impl Connection {
         }
     }
 
-    /// A keeper that has died takes the ends of its containers with it.
+    /// Handles a lost connection. If the keeper died, reports its containers as exited with unknown status.
     fn on_disconnect(&self, reports: &SyncSender<KeeperEvent>) {
         self.lost.store(true, Ordering::Release);
         lock(&self.pending).clear();
@@ -217,10 +217,7 @@ impl Connection {
         if self.closed.load(Ordering::Acquire) || self.was_replaced() {
             return;
         }
-        tracing::error!(
-            containers = running.len(),
-            "the connection to the keeper has ended"
-        );
+        tracing::error!(containers = running.len(), "lost the connection to the keeper");
         for id in running {
             let unknown_exit = Exit {
                 code: UNKNOWN_EXIT_CODE,
@@ -243,11 +240,11 @@ fn send(
     descriptors: &[BorrowedFd<'_>],
 ) -> Result<(), ExecError> {
     let bytes = encode(&Request { number, ask });
-    // A keeper that ends meanwhile is the same as one that is gone.
+    // Any send error means that the keeper is exiting or gone.
     channel::send(socket.as_fd(), &bytes, descriptors, SendFlags::empty()).map_err(|_| ExecError::KeeperGone)
 }
 
-/// What the keeper says to a greeting: its containers, and what it can do.
+/// Reads the handshake response: the keeper's containers and features.
 fn read_handshake(socket: &OwnedFd) -> Result<(Vec<ContainerRecord>, KeeperFeatures), ExecError> {
     let mut buffer = vec![0; MAX_MESSAGE_BYTES];
     let (mut containers, mut features) = (Vec::new(), KeeperFeatures::default());
@@ -274,7 +271,7 @@ fn read_handshake(socket: &OwnedFd) -> Result<(Vec<ContainerRecord>, KeeperFeatu
                     wanted: VERSION,
                 });
             }
-            // Told while the greeting was on its way; the list has it too.
+            // An exit that raced with the handshake; the container list includes it too.
             Some(Message::Exited { .. }) => {}
             Some(Message::Response { .. } | Message::Replaced) | None => return Err(ExecError::Malformed),
         }

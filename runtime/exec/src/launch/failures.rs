@@ -1,4 +1,4 @@
-//! What the keeper reports of a failed start, as an error that names the step.
+//! Converts the keeper's start failures into errors that name the failed step.
 
 use berth_plan::{Plan, StageStep};
 
@@ -93,16 +93,16 @@ mod tests {
             ),
             (step(1, libc::E2BIG), "exec \"run\""),
             (launch_error(&plan, StartFailure::plan("no")), "the plan: no"),
-            (died(None, false), "the process ended while it started"),
+            (died(None, false), "the process exited during startup"),
             (
                 died(Some(9), false),
-                "the process was killed while it started (is its memory limit too low?)",
+                "the process was killed during startup (is its memory limit too low?)",
             ),
             (died(Some(9), true), "the process did not start within 30 s"),
         ] {
             assert_eq!(error.to_string(), message);
         }
-        // A step that is not there is no reason to panic.
+        // An out-of-range step index must not panic.
         assert!(matches!(step(7, libc::EPERM), LaunchError::Stage { .. }));
     }
 }

@@ -27,23 +27,23 @@ use crate::keeper_discovery::{RunningKeeper, SOCKET_NAME};
 use crate::memfd::seal;
 use crate::protocol::ContainerRecord;
 
-/// What makes an executable a keeper.
+/// The argument that runs the executable as a keeper.
 const KEEPER_ARG: &str = "__keeper";
 
-/// Permission bits of everybody but the owner.
+/// Group and other permission bits.
 const GROUP_OTHER_BITS: u32 = 0o077;
 
-/// A keeper may end just when it is found; then the next one is found or started.
+/// A keeper may exit just as we connect, so connecting is retried.
 const MAX_CONNECT_ATTEMPTS: u32 = 3;
 
-/// Connections that wait while the keeper is busy: one daemon at a time has one.
+/// The listen backlog. Small, since only one daemon connects at a time.
 const BACKLOG: i32 = 8;
 
 /// The keeper, if it is a child of this process.
 #[derive(Debug)]
 pub(super) struct KeeperProcess {
     child: Option<Child>,
-    /// One whose socket somebody has deleted, until it is connected to.
+    /// A keeper whose socket file was deleted; cleared on connecting.
     lost: Option<RunningKeeper>,
 }
 
@@ -58,7 +58,7 @@ impl KeeperProcess {
         Self { child: None, lost }
     }
 
-    /// Connects to the keeper of the directory; one is started when there is none.
+    /// Connects to the run directory's keeper, starting one if needed.
     pub(super) fn connect(
         &mut self,
         config: &HostConfig,
@@ -71,7 +71,7 @@ impl KeeperProcess {
                 (None, Some(lost)) => {
                     tracing::warn!(
                         process = lost.pid(),
-                        "the keeper's socket was deleted: it is found without"
+                        "the keeper's socket was deleted: connecting through /proc"
                     );
                     socket_dir.connect_to(lost.address())?
                 }
@@ -92,9 +92,9 @@ impl KeeperProcess {
         outcome
     }
 
-    /// Gives the keeper a control group of its own. Otherwise it would be in that of the engine's service, and a service manager
-    /// that stops or restarts the service would end it, and all containers with it. One that was there before and holds
-    /// nothing that runs may stay where it is.
+    /// Moves the keeper into its own cgroup. Otherwise a service manager that stops or restarts the engine's
+    /// unit would kill the keeper and all containers. An existing keeper without running containers is not
+    /// moved.
     fn move_to_own_cgroup(&self, config: &HostConfig, state: &[ContainerRecord]) {
         let mut running = state.iter().filter(|state| state.exit.is_none());
         let child = self.child.as_ref().map(Child::id);
@@ -107,7 +107,7 @@ impl KeeperProcess {
                 .try_for_each(|group| host::move_to_cgroup(group, keeper))
         });
         if let Err(error) = moved {
-            tracing::warn!(%error, "the keeper stays in the control group of the engine, whose end may end all containers");
+            tracing::warn!(%error, "cannot move the keeper out of the engine's cgroup: stopping the engine may kill all containers");
         }
     }
 
@@ -127,16 +127,16 @@ impl KeeperProcess {
             .spawn()
             .map_err(ExecError::path("starting the keeper from", executable))?;
         self.child = Some(child);
-        // The socket listens already, so this cannot come too early.
+        // The socket is already listening, so this cannot race with the keeper's startup.
         socket_dir.connect()?.ok_or(ExecError::KeeperGone)
     }
 
-    /// Whether the keeper was started here: it held nothing before.
+    /// Whether this process started the keeper, which then has no earlier containers.
     pub(super) fn is_new(&self) -> bool {
         self.child.is_some()
     }
 
-    /// A keeper that has ended must not stay as a zombie.
+    /// Reaps the keeper if it has exited.
     fn reap(&mut self) {
         if let Some(mut child) = self.child.take()
             && let Ok(None) = child.try_wait()
@@ -145,7 +145,7 @@ impl KeeperProcess {
         }
     }
 
-    /// Waits for a keeper that has been told to end, and removes its socket.
+    /// Waits for the keeper to exit after a shutdown request, and removes its socket.
     pub(super) fn wait(&mut self, config: &HostConfig) -> Result<(), ExecError> {
         if let Some(mut child) = self.child.take() {
             child.wait().map_err(ExecError::io("waiting for the keeper"))?;
@@ -160,7 +160,8 @@ impl KeeperProcess {
     }
 }
 
-/// The keeper is the parent of every container's first process. The socket tells only who began to listen on it.
+/// Returns a process's parent PID, which for a container is the keeper. `SO_PEERCRED` would only give the
+/// process that called `listen`.
 fn parent_of(pid: i32) -> Option<u32> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"))?;
@@ -188,7 +189,7 @@ impl SocketDirectory {
         })
     }
 
-    /// By the open directory: paths of sockets have 107 bytes at most, those of directories many more.
+    /// Addresses the socket through the directory's descriptor, because socket paths are limited to 107 bytes.
     fn address(&self) -> Result<SocketAddrUnix, Errno> {
         SocketAddrUnix::new(format!(
             "/proc/self/fd/{}/{SOCKET_NAME}",
@@ -196,7 +197,7 @@ impl SocketDirectory {
         ))
     }
 
-    /// None when nobody listens.
+    /// Returns `None` if no keeper is listening.
     fn connect(&self) -> Result<Option<OwnedFd>, ExecError> {
         self.connect_to(self.address())
     }
@@ -242,15 +243,15 @@ fn socket() -> Result<OwnedFd, Errno> {
     )
 }
 
-/// A hidden setting for tests, which start a thousand engines: the path of one sealed copy for all of them. A file that is not
-/// sealed, or has another size than the executable, is ignored.
+/// Opens the sealed copy named by a hidden test setting, so that a thousand test engines can share it.
+/// Ignored if it is not sealed or differs in size from the executable.
 fn shared_copy(executable: &File) -> Option<File> {
     let copy = File::open(std::env::var_os("BERTH_TEST_SEALED_COPY")?).ok()?;
     let is_same = copy.metadata().ok()?.len() == executable.metadata().ok()?.len();
     (is_same && crate::memfd::is_sealed(&copy)).then_some(copy)
 }
 
-/// Nothing that runs in a container can write to the file that its parent was started from.
+/// Copies the executable into a sealed memfd, so that a container cannot overwrite the keeper's binary.
 fn sealed_copy(executable: &Path) -> io::Result<OwnedFd> {
     let mut source = File::open(executable)?;
     if let Some(shared) = shared_copy(&source) {
@@ -258,7 +259,7 @@ fn sealed_copy(executable: &Path) -> io::Result<OwnedFd> {
     }
     let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
     let memory = match rustix::fs::memfd_create(PROCESS_NAME, flags | MemfdFlags::EXEC) {
-        // Kernels before 6.3 make every such file executable, and do not know the flag.
+        // Kernels before 6.3 lack `MFD_EXEC`; their memfds are always executable.
         Err(Errno::INVAL) => rustix::fs::memfd_create(PROCESS_NAME, flags)?,
         memory => memory?,
     };

@@ -1,5 +1,5 @@
-//! What the host has for all containers stays there: bridges with their ports, the nftables table, and the way through the host's
-//! own firewall. Whatever somebody takes away is made anew.
+//! Repairs the host networking that containers share (bridges and their ports, the nftables table, host
+//! firewall rules) after external changes.
 
 use std::collections::BTreeSet;
 use std::os::fd::AsFd;
@@ -12,17 +12,17 @@ use crate::firewall;
 use crate::netlink::{self, HostSubnets, InterfaceMonitor, LinkSnapshot, NetworkError, PortState};
 use crate::nft::{self, ForwardingGuards, NetworkConfig};
 
-/// What was seen of the host at the last look. To the first one everything is new.
+/// The host network state at the last check. The first check treats everything as changed.
 #[derive(Debug, Default)]
 pub struct NetworkRepairState {
     changes: Option<InterfaceMonitor>,
     ruleset_generation: Option<Option<u32>>,
-    /// What could not be done; it is told once.
+    /// Errors already logged, so that each is logged once.
     logged: BTreeSet<String>,
 }
 
 impl NetworkRepairState {
-    /// Without the means to hear of changes there may always be some.
+    /// Whether interfaces may have changed. Always true without a netlink subscription.
     fn interfaces_changed(&mut self) -> bool {
         match &mut self.changes {
             Some(changes) => changes.has_changes(),
@@ -45,19 +45,19 @@ impl NetworkRepairState {
     }
 }
 
-/// What is known of the bridges that were made, or found.
+/// State of the bridges that were created or adopted.
 #[derive(Debug, Default)]
 pub(super) struct Bridges {
-    /// Those that are new: a container that was on one of that name may have lost its interface with it.
+    /// Newly created bridges. Containers on an earlier bridge of the same name may have lost their interfaces.
     new: Mutex<BTreeSet<String>>,
-    /// Those of somebody else: who deletes one makes it again, or does not want it.
+    /// Externally managed bridges, which are not recreated when deleted.
     external: Mutex<BTreeSet<String>>,
-    /// What a new one must not overlap with.
+    /// Host subnets that a new bridge must not overlap.
     pub(super) subnets: Mutex<HostSubnets>,
 }
 
 impl Bridges {
-    /// Makes the bridge of a network, if it is not there, and gives it its addresses. Says whether it was made.
+    /// Creates a network's bridge if missing and assigns its addresses. Returns whether it was created.
     pub(super) fn ensure(&self, network: &NetworkConfig) -> Result<bool, NetworkError> {
         let name = &network.bridge.name;
         let is_new = netlink::ensure_bridge_cached(&network.bridge, &mut lock(&self.subnets))?;
@@ -66,7 +66,7 @@ impl Bridges {
             None => Ok(()),
         };
         if let Err(error) = ipv6 {
-            // One that was there may have running containers on it.
+            // Keep a pre-existing bridge: it may have running containers.
             if is_new {
                 drop(netlink::remove_bridge(&network.bridge, network.ipv6));
             }
@@ -83,10 +83,10 @@ impl Bridges {
 }
 
 impl Launcher {
-    /// Looks whether something of the host's network has changed since the last time, and makes anew what is missing. What cannot
-    /// be had is told in the log, and tried again when something changes.
+    /// Repairs the host's container networking if it has changed since the last check. Failures are logged
+    /// and retried on the next change.
     pub fn reconcile_networks(&self, last: &mut NetworkRepairState) {
-        // Held, so that what is taken back at the end does not come again.
+        // Hold the lock, so that resources removed by teardown are not recreated.
         let networks = lock(&self.networks);
         if networks.is_empty() {
             return;
@@ -97,31 +97,32 @@ impl Launcher {
         }
         if nft::generation().ok() != last.ruleset_generation {
             let restored = self.restore_rules(&networks).map_err(ExecError::from);
-            last.warn_once("published ports lead nowhere", restored);
+            last.warn_once("cannot restore forwarding of published ports", restored);
             let admitted = firewall::allow_networks(&self.config.table, &networks).map_err(ExecError::from);
             last.warn_once("the host's firewall may drop packets of containers", admitted);
-            // Our own changes count too.
+            // Our own changes also advance the nftables generation.
             last.ruleset_generation = nft::generation().ok();
         }
     }
 
-    /// The same at once, without a look at the host's firewall. Says whether something was missing.
+    /// Repairs bridges and nftables rules immediately, without checking the host firewall. Returns whether
+    /// anything was missing.
     pub fn repair_networks(&self) -> bool {
         let networks = lock(&self.networks);
         let connected = self.reconnect(&networks);
         let restored = self.restore_rules(&networks).map_err(ExecError::from);
         let log_failure = |outcome: Result<bool, ExecError>| {
             outcome.unwrap_or_else(|error| {
-                tracing::warn!(%error, "the network of the containers is not whole");
+                tracing::warn!(%error, "cannot repair container networking");
                 false
             })
         };
         log_failure(connected) | log_failure(restored)
     }
 
-    /// Makes bridges again, and plugs in the containers that are on none.
+    /// Recreates missing bridges and reattaches detached containers.
     fn reconnect(&self, networks: &[NetworkConfig]) -> Result<bool, ExecError> {
-        // First: an interface that these have is among those that are read, unless somebody has taken it away.
+        // List the endpoints before reading the links, so that a missing link really means that it was deleted.
         let attachments = self.endpoints.all();
         let endpoints = attachments.iter().flat_map(|(_, plugged)| &plugged.endpoints);
         let ends = endpoints.flat_map(|endpoint| [&endpoint.bridge, &endpoint.host_interface]);
@@ -140,7 +141,7 @@ impl Launcher {
             match self.bridges.ensure(network) {
                 Ok(is_new) => {
                     let was = if is_new { "deleted" } else { "changed" };
-                    tracing::warn!(bridge = name, was, "a bridge of the containers is whole again");
+                    tracing::warn!(bridge = name, was, "restored a container bridge");
                     repaired = true;
                 }
                 Err(error) => outcome = outcome.and(Err(error.into())),
@@ -157,7 +158,7 @@ impl Launcher {
                     PortState::Missing if new.contains(&endpoint.bridge) => {
                         self.recreate_interface(id, &plugged.owner, endpoint)
                     }
-                    // Whoever takes one container's interface away has a reason.
+                    // If only one container's interface was deleted, assume that it was deliberate.
                     PortState::Attached | PortState::Missing => continue,
                 };
                 match done {
@@ -165,7 +166,7 @@ impl Launcher {
                         tracing::info!(container = id, bridge = endpoint.bridge, "connected again");
                         repaired = true;
                     }
-                    // Its end is on the way.
+                    // The container has exited; its exit event will follow.
                     Err(ExecError::NotRunning { .. }) => {}
                     Err(error) => outcome = outcome.and(Err(error)),
                 }
@@ -174,7 +175,7 @@ impl Launcher {
         outcome.map(|()| repaired)
     }
 
-    /// Gives a container an interface in the place of one that is gone.
+    /// Recreates a container's deleted interface.
     fn recreate_interface(
         &self,
         id: &str,
@@ -186,14 +187,14 @@ impl Launcher {
             NetnsOwner::Container(pid) => {
                 let ended = |_| ExecError::NotRunning { id: id.to_owned() };
                 let namespace = netlink::namespace_of(*pid).map_err(ended)?;
-                // The number may be another process's by now, but not as long as the keeper has this one.
+                // Guard against PID reuse: the PID is valid as long as the keeper still has the container.
                 self.signal(id, super::NO_SIGNAL)?;
                 Ok(netlink::join(namespace.as_fd(), endpoint)?)
             }
         }
     }
 
-    /// Makes the table again if it has lost rules or ports.
+    /// Restores the nftables table if rules or published ports are missing.
     fn restore_rules(&self, networks: &[NetworkConfig]) -> Result<bool, NetworkError> {
         let table = &self.config.table;
         let is_intact = nft::is_intact(table, networks)?;

@@ -1,4 +1,4 @@
-//! Networks that come and go while containers run, and the places of running containers in them.
+//! Adds and removes networks at run time, and connects running containers to them.
 
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsFd;
@@ -21,10 +21,10 @@ use crate::published_ports::PublishedRange;
 use crate::service_sockets::{ServiceSocket, open_services};
 
 impl Launcher {
-    /// Makes the bridge of a network, if it is not there, and the rules for it.
+    /// Creates a network's bridge, if missing, and its nftables rules.
     ///
     /// # Errors
-    /// As [`netlink::ensure_bridge`]; a bridge that was made is removed again then.
+    /// As [`netlink::ensure_bridge`]. A newly created bridge is removed again on error.
     pub fn add_network(&self, network: &NetworkConfig) -> Result<(), ExecError> {
         let mut networks = lock(&self.networks);
         let name = &network.bridge.name;
@@ -43,7 +43,7 @@ impl Launcher {
             if let Some((index, before)) = replaced {
                 networks.insert(index, before);
             }
-            // One that was there may have running containers on it.
+            // Keep a pre-existing bridge: it may have running containers.
             if new {
                 drop(netlink::remove_bridge(&network.bridge, network.ipv6));
             }
@@ -55,19 +55,18 @@ impl Launcher {
         Ok(())
     }
 
-    /// As [`netlink::taken_subnets`], without reading again what has not changed.
+    /// A cached version of [`netlink::taken_subnets`].
     ///
     /// # Errors
-    /// When the kernel refuses.
+    /// When a netlink request fails.
     pub fn taken_subnets(&self) -> Result<Vec<netlink::UsedSubnet>, ExecError> {
         Ok(lock(&self.bridges.subnets).taken()?)
     }
 
-    /// Removes the rules for a network, then its bridge; one that is not there is no error, and one that somebody else made
-    /// stays.
+    /// Removes a network's rules, then its bridge. A missing bridge is ignored, and an externally created one is kept.
     ///
     /// # Errors
-    /// When the kernel refuses.
+    /// When a netlink request fails.
     pub fn remove_network(&self, bridge: &str) -> Result<(), ExecError> {
         let mut networks = lock(&self.networks);
         let is_gone = |network: &mut NetworkConfig| network.bridge.name == bridge;
@@ -88,10 +87,10 @@ impl Launcher {
         removed.fold(Ok(()), Result::and)
     }
 
-    /// Gives a running container, by its first process, one more place.
+    /// Adds a network endpoint to the running container whose main process is `pid`.
     ///
     /// # Errors
-    /// When it does not run any more, or the kernel refuses.
+    /// When the container has exited or a system call fails.
     pub fn join(&self, id: &str, pid: u32, endpoint: &Endpoint) -> Result<(), ExecError> {
         let namespace = netlink::namespace_of(pid)?;
         self.flush_stale_flows(endpoint.addresses());
@@ -100,16 +99,16 @@ impl Launcher {
         Ok(())
     }
 
-    /// These are the places of a container that ran before this launcher was there.
+    /// Records the network endpoints of a container adopted from a previous daemon.
     pub fn adopt_endpoints(&self, id: &str, pid: u32, endpoints: Vec<Endpoint>) {
         self.endpoints.set(id, NetnsOwner::Container(pid), endpoints);
     }
 
-    /// Opens the sockets of a resolver for all containers of a bridge. It has a place of its own there, as a container has, so
-    /// neither the ports of the host nor its firewall are in the way.
+    /// Opens the DNS sockets shared by all containers on a bridge. The resolver gets its own endpoint, like a
+    /// container, so host ports and the host firewall do not interfere.
     ///
     /// # Errors
-    /// When the bridge is not there or the kernel refuses.
+    /// When the bridge does not exist or a system call fails.
     pub fn open_bridge_resolver(&self, endpoint: &Endpoint) -> Result<DnsSockets, ExecError> {
         let (sockets, namespace) = open_on_bridge(endpoint)?;
         let inside = NetnsOwner::Engine(Arc::new(namespace));
@@ -118,21 +117,21 @@ impl Launcher {
         Ok(sockets)
     }
 
-    /// Takes the place of that resolver away.
+    /// Removes the endpoint of a bridge's DNS resolver.
     ///
     /// # Errors
-    /// When the kernel refuses.
+    /// When a netlink request fails.
     pub fn close_bridge_resolver(&self, host_interface: &str) -> Result<(), ExecError> {
         self.endpoints.remove(host_interface);
         Ok(netlink::disconnect(host_interface)?)
     }
 
-    /// Takes a place from a running container, with the ports that lead to it; one that is not there is no error.
+    /// Removes an endpoint and its published ports from a running container. A missing endpoint is ignored.
     ///
     /// # Errors
-    /// When the kernel refuses.
+    /// When a netlink request fails.
     pub fn leave(&self, endpoint: &Endpoint) -> Result<(), ExecError> {
-        // The address may be somebody else's soon.
+        // The addresses may be reused soon.
         let addresses: Vec<_> = endpoint.addresses().collect();
         self.endpoints.remove_endpoint(endpoint);
         self.published.unpublish_addresses(&addresses)?;
@@ -141,16 +140,16 @@ impl Launcher {
         Ok(())
     }
 
-    /// The flows of their last owners are not those of the next.
+    /// Flushes conntrack entries left by the addresses' previous owners.
     pub(super) fn flush_stale_flows(&self, addresses: impl IntoIterator<Item = IpAddr>) {
         let recent = self.released_addresses.take(addresses, Instant::now());
         recent.into_iter().for_each(conntrack::flush_flows);
     }
 
-    /// Takes the ports of a running container again after a restart of the daemon.
+    /// Reserves and publishes a running container's ports again after a daemon restart.
     ///
     /// # Errors
-    /// When a port has been taken by somebody else meanwhile; the others are taken.
+    /// When another process has bound one of the ports; the rest are still reserved.
     pub fn restore_ports(&self, plan: &Plan) -> Result<(), ExecError> {
         let mut taken = Vec::new();
         let mut outcome = Ok(());
@@ -164,10 +163,10 @@ impl Launcher {
         outcome.and(self.forward_ports(&plan.host))
     }
 
-    /// Reserves ports for a running container that has none, and has them lead to it.
+    /// Reserves and publishes ports for a running container that has none.
     ///
     /// # Errors
-    /// When somebody else has one of them; none is taken then.
+    /// When any port is in use; none is then reserved.
     pub fn publish(&self, id: &str, steps: &[HostStep]) -> Result<(), ExecError> {
         let taken = steps.iter().filter_map(|step| host::reserve(step).transpose());
         let taken: Vec<_> = taken.collect::<Result<_, _>>()?;
@@ -186,22 +185,22 @@ impl Launcher {
         Ok(self.published.publish(&published)?)
     }
 
-    /// Whether a port of the host belongs to a long row that is published, which no sockets hold.
+    /// Whether a host port is in a large published range, which is not reserved by sockets.
     #[must_use]
     pub fn is_in_published_range(&self, protocol: &str, address: IpAddr, port: u16) -> bool {
         self.published.is_in_range(protocol, address, port)
     }
 
-    /// Gives back the ports of a container that nothing leads to any more.
+    /// Releases a container's port reservations after its ports were unpublished.
     pub fn release_ports(&self, id: &str) {
         lock(&self.ports).remove(id);
     }
 
-    /// Leads everything of a running container that has no better route to the gateway of this place. `still_runs` is asked
-    /// when the network of the process is held, and has the last word on whether it is the container's.
+    /// Points a running container's default route at this endpoint's gateway. `still_runs` is called once the
+    /// namespace is open, to guard against PID reuse.
     ///
     /// # Errors
-    /// When it does not run any more, or the kernel refuses.
+    /// When the container has exited or a system call fails.
     pub fn set_default_route(
         &self,
         pid: u32,
@@ -213,45 +212,47 @@ impl Launcher {
         Ok(netlink::set_default_route(namespace.as_fd(), endpoint)?)
     }
 
-    /// Opens the sockets of the resolver of a running container again, as after a restart of the daemon.
+    /// Reopens a running container's DNS sockets, for example after a daemon restart.
     ///
     /// # Errors
-    /// When it does not run any more, or the kernel refuses.
+    /// When the container has exited or a system call fails.
     pub fn reopen_dns_sockets(&self, pid: u32) -> Result<DnsSockets, ExecError> {
         let namespace = netlink::namespace_of(pid)?;
         Ok(open_dns_sockets(namespace.as_fd())?)
     }
 
-    /// Opens the sockets of services that a running container is linked to again, as after a restart of the daemon.
+    /// Reopens the sockets for a running container's linked services, for example after a daemon restart.
     ///
     /// # Errors
-    /// When it does not run any more, or the kernel refuses.
+    /// When the container has exited or a system call fails.
     pub fn reopen_services(&self, pid: u32, ports: &[ServicePort]) -> Result<Vec<ServiceSocket>, ExecError> {
         let namespace = netlink::namespace_of(pid)?;
         Ok(open_services(namespace.as_fd(), ports)?)
     }
 
-    /// The sockets of services that a container which has just started is linked to. They are given once.
+    /// Takes the linked-service sockets of a newly started container. Later calls return nothing.
     pub fn take_services(&self, id: &str) -> Vec<ServiceSocket> {
         lock(&self.services).remove(id).unwrap_or_default()
     }
 
-    /// The sockets of the container's IPv6 ports, with their addresses: what comes on them is for a relay. They are given once;
-    /// a port is free only when its socket is closed.
+    /// Takes the sockets and addresses of a container's published IPv6 ports, for the userspace relay. Later
+    /// calls return nothing. A port stays reserved until its socket is closed.
     pub fn take_relays(&self, id: &str) -> Vec<(SocketAddr, RelaySocket)> {
         let mut relays = Vec::new();
         if let Some(ports) = lock(&self.ports).get_mut(id) {
             for port in ports.extract_if(.., |port| port.address().is_ipv6()) {
                 match port.into_relay() {
                     Ok(relay) => relays.push(relay),
-                    Err(error) => tracing::error!(container = id, %error, "a port of IPv6 is not served"),
+                    Err(error) => {
+                        tracing::error!(container = id, %error, "cannot relay a published IPv6 port")
+                    }
                 }
             }
         }
         relays
     }
 
-    /// The sockets of the resolver of a container that has just started, if its plan asks for one. They are given once.
+    /// Takes the DNS sockets of a newly started container, if it has any. Later calls return `None`.
     pub fn take_dns_sockets(&self, id: &str) -> Option<DnsSockets> {
         lock(&self.dns_sockets).remove(id)
     }

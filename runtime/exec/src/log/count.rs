@@ -1,5 +1,5 @@
-//! How many lines a log had before those of one of its files. It is noted at the file itself, so that whoever reads on in a later
-//! file knows how many lines it has missed.
+//! Tracks how many log lines precede each rotated file. The count is stored in an extended attribute, so that
+//! a reader that skips to a later file knows how many lines it missed.
 
 use std::fs::File;
 use std::io;
@@ -7,31 +7,33 @@ use std::os::unix::fs::FileExt;
 
 use rustix::fs::XattrFlags;
 
-/// The attribute: the number of lines before the file. When nobody writes to the file any more, its own lines and its size follow.
+/// The extended attribute with the number of preceding lines. When the writer closes the file, it appends the
+/// file's own line count and size.
 const LINES_XATTR: &str = "user.berth.lines";
 
-/// Three numbers and the spaces between them.
+/// Enough for three space-separated numbers.
 const MAX_XATTR_BYTES: usize = 64;
 
-/// How much of a file is looked through at a time.
+/// Bytes read at a time when counting lines.
 const READ_CHUNK_BYTES: usize = 64 * 1024;
 
-/// The lines of a log up to the end of one of its files.
+/// Line counts for one file of a rotated log.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct LineCount {
-    /// Those in the files before it.
+    /// Lines in all earlier files.
     before: u64,
-    /// Those in the file.
+    /// Lines in this file.
     pub(crate) in_file: u64,
 }
 
 impl LineCount {
-    /// That of a file of this size, which may be from an earlier keeper. What nobody has noted is counted.
+    /// Loads the counts of a file, possibly written by an earlier keeper. Recounts the lines if the saved
+    /// count is missing or stale.
     pub(crate) fn load(file: &File, size: u64) -> Self {
         let saved = read_xattr(file);
         let here = match saved[..] {
             [_, here, saved_size] if saved_size == size => here,
-            // One that cannot be read has no reader who could miss lines.
+            // An unreadable file has no readers, so its count does not matter.
             _ => count_lines(file).unwrap_or_default(),
         };
         let before = saved.first().copied();
@@ -44,14 +46,14 @@ impl LineCount {
         }
     }
 
-    /// That of an empty file in which the log goes on.
+    /// Returns and saves the counts for the next, empty log file.
     pub(crate) fn next(self, file: &File) -> Self {
         let before = self.before + self.in_file;
         write_xattr(file, &before.to_string());
         Self { before, in_file: 0 }
     }
 
-    /// For whoever writes to the file next.
+    /// Saves the counts for the file's next writer.
     pub(crate) fn save(self, file: &File) {
         if let Ok(found) = file.metadata() {
             write_xattr(file, &format!("{} {} {}", self.before, self.in_file, found.len()));
@@ -59,8 +61,8 @@ impl LineCount {
     }
 }
 
-/// How many lines a log had before those of this file of it. None where that was not noted: the keeper was an older one, or the
-/// file system has no room for it.
+/// The number of log lines before this file. `None` if not recorded, because the keeper was older or the file
+/// system could not store the attribute.
 #[must_use]
 pub fn lines_before(file: &File) -> Option<u64> {
     read_xattr(file).first().copied()
@@ -69,7 +71,7 @@ pub fn lines_before(file: &File) -> Option<u64> {
 /// How many lines a file has.
 ///
 /// # Errors
-/// When it cannot be read.
+/// When the file cannot be read.
 pub fn count_lines(file: &File) -> io::Result<u64> {
     let (mut lines, mut offset) = (0, 0);
     let mut block = vec![0; READ_CHUNK_BYTES];
@@ -83,7 +85,7 @@ pub fn count_lines(file: &File) -> io::Result<u64> {
     }
 }
 
-/// How many lines end in these bytes.
+/// Counts the newlines in `bytes`.
 #[must_use]
 pub fn count_newlines(bytes: &[u8]) -> u64 {
     bytes.iter().filter(|byte| **byte == b'\n').count() as u64
@@ -100,6 +102,6 @@ fn read_xattr(file: &File) -> Vec<u64> {
 }
 
 fn write_xattr(file: &File, text: &str) {
-    // Without it a reader that has missed lines is not told.
+    // On failure, readers just get no notice of missed lines.
     let _ = rustix::fs::fsetxattr(file, LINES_XATTR, text.as_bytes(), XattrFlags::empty());
 }

@@ -1,8 +1,8 @@
-//! Lines, pieces and times.
+//! Tests for log line splitting and timestamps.
 
 use super::*;
 
-/// Pushes the pieces, and gives the texts of all records.
+/// Feeds the chunks to the line splitter and returns each record's `log` field.
 fn texts(chunks: &[&[u8]]) -> Vec<String> {
     let (mut lines, mut out) = (LineSplitter::new(Stream::Stdout), Vec::new());
     for chunk in chunks {
@@ -56,7 +56,7 @@ fn split_respects_utf8_boundaries() {
             assert!(found.len() > 2 && found.concat() == long, "{before} {size}");
         }
     }
-    // What is no character anyway does not stay for ever.
+    // Invalid UTF-8 is not buffered forever.
     let garbage = vec![0x80; MAX_LINE_BYTES * 3];
     assert_eq!(texts(&[&garbage]).len(), 3);
     let garbage = vec![0xf0; MAX_LINE_BYTES * 3];

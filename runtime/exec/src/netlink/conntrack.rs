@@ -1,4 +1,4 @@
-//! Forgetting the flows of an address that somebody else may get next, and of a port that leads elsewhere from now on.
+//! Deletes conntrack entries for addresses that may be reused and for ports whose forwarding has changed.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -25,10 +25,10 @@ const CTA_TUPLE_PROTO: u16 = 2;
 const CTA_PROTO_NUM: u16 = 1;
 const CTA_PROTO_DST_PORT: u16 = 3;
 
-/// Compare the source address of the tuple and nothing else.
+/// Filter flag that matches only the tuple's source address.
 const FILTER_SOURCE_ADDRESS: u32 = 1;
 
-/// Compare protocol and target port.
+/// Filter flags that match the protocol and destination port.
 const FILTER_DESTINATION_PORT: u32 = (1 << 3) | (1 << 5);
 
 const IPPROTO_UDP: u8 = 17;
@@ -36,17 +36,17 @@ const IPPROTO_UDP: u8 = 17;
 const AF_INET: u8 = 2;
 const AF_INET6: u8 = 10;
 
-/// Forgets all flows from and to `address`, also those that were translated to it: a datagram that still comes for
-/// its last owner must not reach the next one.
+/// Deletes all conntrack entries from or to `address`, including DNAT ones, so that datagrams for its
+/// previous owner do not reach the next one.
 ///
 /// # Errors
-/// When the kernel does not track connections or refuses.
+/// When the kernel lacks conntrack or the request fails.
 pub fn flush_flows(address: IpAddr) -> Result<(), NetworkError> {
     let (family, kind, octets) = match address {
         IpAddr::V4(address) => (AF_INET, CTA_IP_V4_SRC, address.octets().to_vec()),
         IpAddr::V6(address) => (AF_INET6, CTA_IP_V6_SRC, address.octets().to_vec()),
     };
-    let doing = format!("forgetting the flows of {address}");
+    let doing = format!("flushing the conntrack entries of {address}");
     let mut socket = Socket::open(Family::Netfilter).map_err(NetworkError::kernel(&doing))?;
     for (tuple, orig, reply) in [
         (CTA_TUPLE_ORIG, FILTER_SOURCE_ADDRESS, 0),
@@ -70,14 +70,15 @@ pub fn flush_flows(address: IpAddr) -> Result<(), NetworkError> {
     Ok(())
 }
 
-/// Ports whose flows are forgotten without a look at which have any: the kernel goes through its whole table for each.
+/// Up to this many ports are flushed without first checking which have conntrack entries. Each flush scans
+/// the whole table.
 const MAX_UNCHECKED_PORTS: usize = 16;
 
-/// Forgets the flows of datagrams that came for these ports of this host. Those that began while a port led nowhere would go on
-/// to lead nowhere.
+/// Deletes the UDP conntrack entries for these host ports. Flows that started before a port was published
+/// would otherwise keep bypassing DNAT.
 ///
 /// # Errors
-/// When the kernel does not track connections or refuses.
+/// When the kernel lacks conntrack or the request fails.
 pub(crate) fn flush_udp_flows(ports: &BTreeSet<u16>, ipv6: bool) -> Result<(), NetworkError> {
     let mut ports = Cow::Borrowed(ports);
     if ports.len() > MAX_UNCHECKED_PORTS {
@@ -87,9 +88,9 @@ pub(crate) fn flush_udp_flows(ports: &BTreeSet<u16>, ipv6: bool) -> Result<(), N
     ports.iter().try_for_each(|port| flush_udp_port(*port, ipv6))
 }
 
-/// The ports that datagrams which the kernel remembers were sent to.
+/// The destination ports of all UDP conntrack entries.
 fn ports_with_flows(ipv6: bool) -> Result<BTreeSet<u16>, NetworkError> {
-    let failed = || NetworkError::kernel("listing the flows of datagrams");
+    let failed = || NetworkError::kernel("listing UDP conntrack entries");
     let mut socket = Socket::open(Family::Netfilter).map_err(failed())?;
     let family = if ipv6 { AF_INET6 } else { AF_INET };
     let flows = socket.dump(|| Message::new(IPCTNL_MSG_CT_GET, 0).fixed(&[family, 0, 0, 0]));
@@ -104,7 +105,7 @@ fn ports_with_flows(ipv6: bool) -> Result<BTreeSet<u16>, NetworkError> {
 }
 
 fn flush_udp_port(port: u16, ipv6: bool) -> Result<(), NetworkError> {
-    let doing = format!("forgetting the flows of UDP port {port}");
+    let doing = format!("flushing the conntrack entries of UDP port {port}");
     let mut socket = Socket::open(Family::Netfilter).map_err(NetworkError::kernel(&doing))?;
     let request = Message::new(IPCTNL_MSG_CT_DELETE, 0)
         .fixed(&[if ipv6 { AF_INET6 } else { AF_INET }, 0, 0, 0])

@@ -1,4 +1,4 @@
-//! The inside of a container's network namespace: its interfaces, also those that come while it runs.
+//! Configures the interfaces in a container's network namespace, including those added while it runs.
 
 use std::fs::{self, File};
 use std::io;
@@ -19,38 +19,40 @@ use super::{
     Endpoint, Link, add_port, bridge_netfilter_enabled, check_interface, index, link_by_name, route, route6,
 };
 
-/// The network namespace of a process that has one of its own.
+/// Opens a process's network namespace, which must not be the host's.
 ///
 /// # Errors
-/// When there is no such process, or its network is the host's.
+/// When the process does not exist or uses the host's network namespace.
 pub fn namespace_of(pid: u32) -> Result<OwnedFd, NetworkError> {
     let failed = || NetworkError::kernel(format!("opening the network namespace of process {pid}"));
     let file = File::open(format!("/proc/{pid}/ns/net")).map_err(failed())?;
     let found = file.metadata().map_err(failed())?;
     let own = fs::metadata("/proc/self/ns/net").map_err(failed())?;
     if (found.dev(), found.ino()) == (own.dev(), own.ino()) {
-        return Err(failed()(io::Error::other("it is the host's")));
+        return Err(failed()(io::Error::other(
+            "the process uses the host's network namespace",
+        )));
     }
     Ok(file.into())
 }
 
-/// Gives a network namespace one more interface, a port of a bridge.
+/// Adds a veth interface, attached to a bridge, to a network namespace.
 ///
 /// # Errors
-/// When the bridge is not there or the kernel refuses; nothing is left behind then.
+/// When the bridge does not exist or a system call fails; nothing is left behind.
 pub fn join(namespace: BorrowedFd<'_>, endpoint: &Endpoint) -> Result<(), NetworkError> {
     let veth = VethSetup::on_host(endpoint)?;
     let joined = in_namespace(namespace, || veth.attach(namespace));
     joined.inspect_err(|_| {
-        // What it came to is of no use; that it may not be there at all is no further error.
+        // Remove the partly configured veth pair, if it was created.
         drop(super::disconnect(&endpoint.host_interface));
     })
 }
 
-/// Leads everything that has no better route to the gateway of this place.
+/// Points the namespace's default route at this endpoint's gateway.
 ///
 /// # Errors
-/// When the kernel refuses.
+/// When a system call fails.
 pub fn set_default_route(namespace: BorrowedFd<'_>, endpoint: &Endpoint) -> Result<(), NetworkError> {
     in_namespace(namespace, || {
         let failed = || NetworkError::kernel("changing the default route of the container");
@@ -60,11 +62,11 @@ pub fn set_default_route(namespace: BorrowedFd<'_>, endpoint: &Endpoint) -> Resu
     })
 }
 
-/// The kernel has one lock for all changes of networks, and who writes a setting of IPv6 does not wait for it but tries
-/// again and again. So the threads of an engine take turns.
+/// Serialises the engine's network changes. IPv6 sysctl writes spin on the kernel's global RTNL lock instead
+/// of sleeping, so contention is expensive.
 static CONFIG_LOCK: Mutex<()> = Mutex::new(());
 
-/// Waits for the calling thread's turn, which lasts as long as what is returned.
+/// Takes the lock that serialises network changes.
 pub(super) fn lock_config() -> MutexGuard<'static, ()> {
     CONFIG_LOCK.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -73,17 +75,17 @@ fn connect_error() -> impl FnOnce(io::Error) -> NetworkError {
     NetworkError::kernel("connecting the container to its bridge")
 }
 
-/// Where a container is to be plugged in.
+/// The host-side state needed to attach a container to a bridge.
 pub(super) struct VethSetup<'a> {
     endpoint: &'a Endpoint,
-    /// In the host's network.
+    /// A netlink socket in the host's network namespace.
     host: Socket,
     bridge: Link,
     hairpin: bool,
 }
 
 impl<'a> VethSetup<'a> {
-    /// The calling thread is in the host's network.
+    /// Must be called from the host's network namespace.
     pub(super) fn on_host(endpoint: &'a Endpoint) -> Result<Self, NetworkError> {
         check_interface(&endpoint.bridge)?;
         check_interface(&endpoint.host_interface)?;
@@ -97,7 +99,7 @@ impl<'a> VethSetup<'a> {
         })
     }
 
-    /// Makes the pair, and the inner end ready. The calling thread is in the namespace.
+    /// Creates the veth pair and configures the container's end. Must be called from inside the namespace.
     pub(super) fn attach(mut self, namespace: BorrowedFd<'_>) -> Result<(), NetworkError> {
         let inside = &mut Socket::open(Family::Route).map_err(connect_error())?;
         let guard = lock_config();
@@ -108,7 +110,7 @@ impl<'a> VethSetup<'a> {
             Some(indices) => indices,
             None => (index(host, &endpoint.host_interface)?, index(inside, name)?),
         };
-        // A kernel without IPv6 does not know what is meant.
+        // Fails harmlessly on a kernel without IPv6.
         drop(route::disable_ipv6_addr_gen(host, port));
         route::enslave(host, port, self.bridge.index).map_err(connect_error())?;
         configure_port(host, port, endpoint, self.hairpin)?;
@@ -127,14 +129,14 @@ impl<'a> VethSetup<'a> {
             interface_steps(endpoint, interface).chain(routes.into_iter().flatten()),
         )?;
         drop(guard);
-        // What the container sends first arrives.
+        // Wait for carrier, so that the container's first packet is not lost.
         carrier::wait_for(host, &[port, self.bridge.index]);
         carrier::wait_for(inside, &[interface]);
         Ok(())
     }
 }
 
-/// Makes a new port of a bridge what its container needs.
+/// Configures a new bridge port: FDB entry, hairpin mode and isolation.
 pub(super) fn configure_port(
     host: &mut Socket,
     port: u32,
@@ -148,21 +150,21 @@ pub(super) fn configure_port(
     Ok(())
 }
 
-/// The prefixes of addresses that reach no further than their link.
+/// Prefix lengths of link-local addresses.
 const LINK_LOCAL_PREFIX: u8 = 16;
 const LINK_LOCAL_PREFIX6: u8 = 64;
 
-/// A message, and what it does.
+/// A netlink message with a description for error reporting.
 type Step = (&'static str, Message);
 
-/// Gives the interface its addresses and brings it up.
+/// The messages that assign the interface's addresses and bring it up.
 fn interface_steps(endpoint: &Endpoint, interface: u32) -> impl Iterator<Item = Step> {
     let address = route::add_address_message(interface, endpoint.address, endpoint.prefix_len);
     let ipv6 = endpoint.ipv6.as_ref().map(|ipv6| {
         let address = route6::add_address_message(interface, ipv6.address, ipv6.prefix_len);
         ("giving the container its IPv6 address", address)
     });
-    // Those of IPv6 only where that is on.
+    // Add IPv6 link-local addresses only if IPv6 is enabled.
     let local = endpoint.link_local.iter().filter_map(move |address| {
         let message = match address {
             IpAddr::V4(address) => route::add_address_message(interface, *address, LINK_LOCAL_PREFIX),
@@ -173,11 +175,11 @@ fn interface_steps(endpoint: &Endpoint, interface: u32) -> impl Iterator<Item = 
         };
         Some(("giving the container a link-local address", message))
     });
-    // An address that always has the same hardware address needs no word to a thousand neighbours.
+    // A MAC derived from the IP address never changes, so skip the gratuitous ARP to what may be a thousand neighbours.
     let [a, b, c, d] = endpoint.address.octets();
     let announced = (endpoint.mac != [0x02, 0x42, a, b, c, d]).then(|| {
         (
-            "having the container announced",
+            "enabling gratuitous ARP for the container",
             route::arp_notify_message(interface),
         )
     });
@@ -197,7 +199,7 @@ fn default_route_steps(endpoint: &Endpoint, interface: u32) -> impl Iterator<Ite
         .chain(ipv6)
 }
 
-/// Sends them in one go.
+/// Sends the netlink messages as one batch.
 fn send_steps(inside: &mut Socket, steps: impl Iterator<Item = Step>) -> Result<(), NetworkError> {
     let (doing, messages): (Vec<_>, Vec<_>) = steps.unzip();
     inside
@@ -205,7 +207,7 @@ fn send_steps(inside: &mut Socket, steps: impl Iterator<Item = Step>) -> Result<
         .map_err(|(index, error)| NetworkError::kernel(doing[index])(error))
 }
 
-/// A thread of its own enters the namespace and ends: no other thread of the process ever leaves the host's.
+/// Runs `act` in the namespace on a temporary thread, so that all other threads stay in the host's namespace.
 pub(crate) fn in_namespace<T: Send>(
     namespace: BorrowedFd<'_>,
     act: impl FnOnce() -> Result<T, NetworkError> + Send,
@@ -217,7 +219,7 @@ pub(crate) fn in_namespace<T: Send>(
     })
 }
 
-/// Does what changes the network namespace of its thread, which ends with it.
+/// Runs `work` on a temporary thread, whose network namespace it may change.
 pub(super) fn on_temporary_thread<T: Send>(
     work: impl FnOnce() -> Result<T, NetworkError> + Send,
 ) -> Result<T, NetworkError> {

@@ -1,25 +1,25 @@
-//! What can go wrong with the network of the host.
+//! Host networking errors.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use super::Protocol;
 
-/// A failure of the network part.
+/// A failed host networking operation.
 #[derive(Debug, thiserror::Error)]
 pub enum NetworkError {
-    /// The kernel refused.
+    /// A system call or netlink request failed.
     #[error("{doing}: {source}")]
     Kernel {
-        /// What was being done, naming the thing.
+        /// The operation that failed, including its target.
         doing: String,
-        /// The kernel's answer.
+        /// The OS error.
         source: io::Error,
     },
-    /// The kernel's answer could not be understood.
-    #[error("{doing}: the kernel's answer is not understood")]
+    /// The kernel's reply could not be parsed.
+    #[error("{doing}: malformed reply from the kernel")]
     Malformed {
-        /// What was being done.
+        /// The operation that failed.
         doing: String,
     },
     /// A name that cannot be used for an interface or a table.
@@ -29,54 +29,54 @@ pub enum NetworkError {
         kind: &'static str,
         /// The name.
         name: String,
-        /// The most bytes it may have.
+        /// The maximum length in bytes.
         limit: usize,
     },
-    /// An address that cannot be the bridge's.
+    /// An invalid bridge address.
     #[error("{address}/{prefix_len} cannot be the address of a bridge")]
     Address {
         /// The address.
         address: Ipv4Addr,
-        /// The length of its prefix in bits.
+        /// The prefix length in bits.
         prefix_len: u8,
     },
-    /// Something else has the name.
+    /// An interface of another type has this name.
     #[error("interface {name:?} exists and is not a {wanted}")]
     WrongKind {
         /// The interface.
         name: String,
-        /// What it would have to be.
+        /// The expected interface type.
         wanted: &'static str,
     },
-    /// The bridge is there with another address.
+    /// The bridge exists with a different address.
     #[error(
         "bridge {name:?} exists with the address {found}, not {wanted}: use its subnet again, another bridge (--bridge), or remove the containers on it and then the bridge (ip link delete {name})"
     )]
     BridgeAddress {
         /// The bridge.
         name: String,
-        /// What it has.
+        /// The bridge's current address.
         found: String,
-        /// What was asked for.
+        /// The requested address.
         wanted: String,
     },
     /// Another interface uses addresses of the subnet.
     #[error("subnet {subnet} overlaps with {taken} of interface {interface:?}")]
     SubnetTaken {
-        /// The subnet asked for.
+        /// The requested subnet.
         subnet: String,
-        /// What is there.
+        /// The overlapping address and prefix.
         taken: String,
-        /// Where it is.
+        /// The interface that has the overlapping address.
         interface: String,
     },
     /// No such interface.
     #[error("no interface {name:?}")]
     NoInterface {
-        /// Its name.
+        /// The interface name.
         name: String,
     },
-    /// A table of that name is somebody else's.
+    /// An nftables table with this name exists and was not created by Berth.
     #[error("nftables table {name:?} exists and is not one of berth's")]
     TableTaken {
         /// The table.
@@ -85,40 +85,40 @@ pub enum NetworkError {
     /// The port is reserved by another container or used by a program.
     #[error("Bind for {} failed: port is already allocated", SocketAddr::new(*address, *port))]
     PortTaken {
-        /// The address asked for.
+        /// The requested address.
         address: IpAddr,
-        /// The port asked for.
+        /// The requested port.
         port: u16,
     },
     /// The port cannot be reserved for another reason.
     #[error("cannot reserve port {}/{protocol}", SocketAddr::new(*address, *port))]
     Port {
-        /// The address asked for.
+        /// The requested address.
         address: IpAddr,
-        /// The port asked for.
+        /// The requested port.
         port: u16,
         /// The protocol.
         protocol: Protocol,
-        /// The kernel's answer.
+        /// The OS error.
         source: io::Error,
     },
-    /// The kernel connects no more interfaces to a bridge.
+    /// The bridge has reached the kernel's port limit.
     #[error(
         "the network is full: the kernel connects 1023 containers to one bridge. Put further ones in another network (docker network create)"
     )]
     BridgeFull,
-    /// A kernel setting could not be read or written.
+    /// A sysctl could not be read or written.
     #[error("kernel setting {path}: {source}")]
     Setting {
         /// The file below `/proc/sys`.
         path: String,
-        /// The kernel's answer.
+        /// The OS error.
         source: io::Error,
     },
 }
 
 impl NetworkError {
-    /// Names what was being done when the kernel refused.
+    /// Returns a closure that wraps an OS error with the failed operation.
     pub(crate) fn kernel(doing: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
         let doing = doing.into();
         move |source| {

@@ -1,4 +1,4 @@
-//! The messages about links, addresses and routes.
+//! rtnetlink messages for links, addresses and routes.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -63,21 +63,20 @@ const RT_TABLE_MAIN: u8 = 254;
 const RTPROT_BOOT: u8 = 3;
 const RTN_UNICAST: u8 = 1;
 
-/// The loopback interface is the first of every network namespace.
+/// The index of `lo` in every network namespace.
 pub(crate) const LOOPBACK: u32 = 1;
 
-/// What is known about an interface.
+/// A network interface's attributes.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Link {
     pub(crate) index: u32,
     pub(crate) name: String,
-    /// `bridge`, `veth`; empty for a device.
+    /// The link type, such as `bridge` or `veth`; empty for a physical device.
     pub(crate) kind: String,
     /// The hardware address; empty for an interface without one.
     pub(crate) mac: Vec<u8>,
-    /// The longest packet, in bytes.
     pub(crate) mtu: u32,
-    /// The bridge that it is a port of.
+    /// Index of the bridge that the interface is attached to.
     pub(crate) master: Option<u32>,
     pub(crate) is_up: bool,
 }
@@ -99,7 +98,7 @@ fn interface(family: u8, index: u32, flags: u32) -> [u8; 16] {
     bytes
 }
 
-/// Makes a bridge without spanning tree: its ports forward at once. It is not up yet.
+/// Creates a bridge, initially down. STP is off, so that its ports forward immediately.
 pub(crate) fn add_bridge(socket: &mut Socket, name: &str, mac: [u8; 6]) -> io::Result<()> {
     socket.request(
         Message::new(RTM_NEWLINK, NLM_F_CREATE | NLM_F_EXCL)
@@ -117,7 +116,8 @@ pub(crate) fn add_bridge(socket: &mut Socket, name: &str, mac: [u8; 6]) -> io::R
     )
 }
 
-/// Makes a pair for a port of `bridge`, whose other end is `peer` in another namespace. Neither is up. Tells the indices of this end and of the other, each in its namespace; a kernel that does not tell them is asked by name.
+/// Creates a veth pair for `bridge`, with `peer` in another namespace; both ends are down. Returns both
+/// interface indices, or `None` if the kernel does not echo them and they must be looked up by name.
 pub(crate) fn add_veth_pair(
     socket: &mut Socket,
     name: &str,
@@ -133,7 +133,7 @@ pub(crate) fn add_veth_pair(
             .attribute(IFLA_MTU, &bridge.mtu.to_ne_bytes())
             .nested(IFLA_LINKINFO, |info| {
                 info.text(IFLA_INFO_KIND, "veth").nested(IFLA_INFO_DATA, |data| {
-                    // The peer may not be up in this message: the kernel says ENOTCONN.
+                    // Setting the peer up in this message would fail with `ENOTCONN`.
                     data.nested(VETH_INFO_PEER, |end| {
                         end.fixed(&interface(0, 0, 0))
                             .text(IFLA_IFNAME, peer)
@@ -155,7 +155,7 @@ fn read_pair(reply: &Reply) -> Option<(u32, u32)> {
     Some((read_u32(&reply.payload, 4)?, read_u32(peer, 0)?))
 }
 
-/// Whether a port of a bridge sends a frame back where it came from, and whether it reaches no other port.
+/// Sets a bridge port's hairpin and isolation flags.
 pub(crate) fn set_port(socket: &mut Socket, port: u32, hairpin: bool, isolated: bool) -> io::Result<()> {
     socket.request(
         Message::new(RTM_SETLINK, 0)
@@ -167,8 +167,8 @@ pub(crate) fn set_port(socket: &mut Socket, port: u32, hairpin: bool, isolated: 
     )
 }
 
-/// Has an interface get no address of IPv6 by itself. A port of a bridge needs none, and with a thousand of them each new one costs
-/// the kernel a walk along the others.
+/// Disables IPv6 address generation on an interface. A bridge port needs no address, and each new one makes
+/// the kernel scan all the others, which is slow with a thousand ports.
 pub(crate) fn disable_ipv6_addr_gen(socket: &mut Socket, index: u32) -> io::Result<()> {
     let message = Message::new(RTM_SETLINK, 0).fixed(&interface(0, index, 0));
     socket.request(message.nested(IFLA_AF_SPEC, |families| {
@@ -178,13 +178,12 @@ pub(crate) fn disable_ipv6_addr_gen(socket: &mut Socket, index: u32) -> io::Resu
     }))
 }
 
-/// Makes an interface a port of a bridge, and brings it up.
+/// Attaches an interface to a bridge and brings it up.
 pub(crate) fn enslave(socket: &mut Socket, port: u32, bridge: u32) -> io::Result<()> {
     let message = Message::new(RTM_NEWLINK, 0).fixed(&interface(0, port, IFF_UP));
     socket.request(message.attribute(IFLA_MASTER, &bridge.to_ne_bytes()))
 }
 
-/// Sets the longest packet of an interface, in bytes.
 pub(crate) fn set_mtu(socket: &mut Socket, index: u32, mtu: u32) -> io::Result<()> {
     let message = Message::new(RTM_NEWLINK, 0).fixed(&interface(0, index, 0));
     socket.request(message.attribute(IFLA_MTU, &mtu.to_ne_bytes()))
@@ -198,8 +197,7 @@ pub(crate) fn up(index: u32) -> Message {
     Message::new(RTM_NEWLINK, 0).fixed(&interface(0, index, IFF_UP))
 }
 
-/// Tells the bridge of a port whose hardware address is behind it. That address may be used again, and its last port may still
-/// be there.
+/// Adds a static FDB entry for a bridge port. The MAC address may be reused while its previous port still exists.
 pub(crate) fn add_fdb_entry(socket: &mut Socket, port: u32, mac: [u8; 6]) -> io::Result<()> {
     let [p0, p1, p2, p3] = port.to_ne_bytes();
     let [s0, s1] = NUD_NOARP.to_ne_bytes();
@@ -208,7 +206,8 @@ pub(crate) fn add_fdb_entry(socket: &mut Socket, port: u32, mac: [u8; 6]) -> io:
     socket.request(message.fixed(&neighbour).attribute(NDA_LLADDR, &mac))
 }
 
-/// The neighbours learn at once, when the interface comes up, that its address, which may be used again, is here now.
+/// Builds the message that enables gratuitous ARP on link up, so that neighbours update their entry for a
+/// reused address.
 pub(crate) fn arp_notify_message(index: u32) -> Message {
     Message::new(RTM_NEWLINK, 0)
         .fixed(&interface(0, index, 0))
@@ -237,7 +236,7 @@ pub(crate) fn link(socket: &mut Socket, name: &str) -> io::Result<Option<Link>> 
     }
 }
 
-/// Looks an interface up by number.
+/// Looks an interface up by index.
 pub(crate) fn link_by_index(socket: &mut Socket, index: u32) -> io::Result<Option<Link>> {
     match socket.get(Message::new(RTM_GETLINK, 0).fixed(&interface(0, index, 0))) {
         Ok(replies) => Ok(replies.iter().find_map(read_link)),
@@ -246,7 +245,7 @@ pub(crate) fn link_by_index(socket: &mut Socket, index: u32) -> io::Result<Optio
     }
 }
 
-/// Whether an interface carries packets, as far as the kernel tells.
+/// Whether the interface's operational state is up; true if the kernel does not report it.
 pub(crate) fn is_operational(socket: &mut Socket, index: u32) -> io::Result<bool> {
     let replies = socket.get(Message::new(RTM_GETLINK, 0).fixed(&interface(0, index, 0)))?;
     let state = replies
@@ -255,8 +254,8 @@ pub(crate) fn is_operational(socket: &mut Socket, index: u32) -> io::Result<bool
     Ok(state.is_none_or(|state| *state == IF_OPER_UP))
 }
 
-/// The ports of all bridges, without their kinds. A list of all interfaces would cost the kernel the square of the number of
-/// containers, 250 ms at 1,000, and no network can change meanwhile.
+/// Lists all bridge ports, without link types. Dumping all interfaces would be quadratic in the number of
+/// containers (250 ms at 1,000) and block all network changes meanwhile.
 pub(crate) fn bridge_ports(socket: &mut Socket) -> io::Result<Vec<Link>> {
     let replies = socket.dump(|| Message::new(RTM_GETLINK, 0).fixed(&interface(AF_BRIDGE, 0, 0)))?;
     Ok(replies.iter().filter_map(read_link).collect())
@@ -286,7 +285,7 @@ fn read_link(reply: &Reply) -> Option<Link> {
     })
 }
 
-/// Gives an interface an address; having it already is no error.
+/// Adds an address to an interface, unless it is already assigned.
 pub(crate) fn add_address(
     socket: &mut Socket,
     index: u32,
@@ -299,7 +298,7 @@ pub(crate) fn add_address(
     }
 }
 
-/// Gives an interface that does not have it an address.
+/// Builds the message that adds an address; the request fails if it is already assigned.
 pub(crate) fn add_address_message(index: u32, address: Ipv4Addr, prefix_len: u8) -> Message {
     let host_bits = u32::MAX.checked_shr(u32::from(prefix_len)).unwrap_or(0);
     let broadcast = Ipv4Addr::from(u32::from(address) | host_bits);
@@ -312,7 +311,7 @@ pub(crate) fn add_address_message(index: u32, address: Ipv4Addr, prefix_len: u8)
         .attribute(IFA_BROADCAST, &broadcast.octets())
 }
 
-/// Takes an address from an interface; one that it does not have is no error.
+/// Removes an address from an interface, if it is assigned.
 pub(crate) fn remove_address(
     socket: &mut Socket,
     index: u32,
@@ -356,7 +355,7 @@ pub(super) fn read_address(reply: &Reply) -> Option<LinkAddress> {
     })
 }
 
-/// Sends everything that has no better route to `gateway`, and not where it went before.
+/// Builds the message that sets or replaces the default route via `gateway`.
 pub(crate) fn default_route(gateway: Ipv4Addr, index: u32) -> Message {
     let fixed = [
         AF_INET,

@@ -1,4 +1,4 @@
-//! The IPv6 messages about addresses and routes.
+//! rtnetlink messages for IPv6 addresses and routes.
 
 use std::io;
 use std::net::Ipv6Addr;
@@ -18,10 +18,10 @@ const RT_TABLE_MAIN: u8 = 254;
 const RTPROT_BOOT: u8 = 3;
 const RTN_UNICAST: u8 = 1;
 
-/// Used at once, without asking whether somebody has it: the engine gives every address away once.
+/// Skips duplicate address detection, since the engine allocates unique addresses.
 const IFA_F_NODAD: u8 = 2;
 
-/// Gives an interface an address; having it already is no error.
+/// Adds an address to an interface, unless it is already assigned.
 pub(crate) fn add_address(
     socket: &mut Socket,
     index: u32,
@@ -31,7 +31,7 @@ pub(crate) fn add_address(
     socket.request(add_address_message(index, address, prefix_len))
 }
 
-/// As [`add_address`].
+/// Builds the message for [`add_address`].
 pub(crate) fn add_address_message(index: u32, address: Ipv6Addr, prefix_len: u8) -> Message {
     let mut fixed = [AF_INET6, prefix_len, IFA_F_NODAD, 0, 0, 0, 0, 0];
     fixed[4..8].copy_from_slice(&index.to_ne_bytes());
@@ -40,7 +40,7 @@ pub(crate) fn add_address_message(index: u32, address: Ipv6Addr, prefix_len: u8)
         .attribute(IFA_ADDRESS, &address.octets())
 }
 
-/// Sends everything that has no better route to `gateway`, and not where it went before.
+/// Builds the message that sets or replaces the default route via `gateway`.
 pub(crate) fn default_route(gateway: Ipv6Addr, index: u32) -> Message {
     let fixed = [
         AF_INET6,

@@ -1,4 +1,4 @@
-//! The subnets that the host itself uses: a network of containers must not hide them.
+//! The subnets that the host already uses, which container networks must not overlap.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -17,22 +17,22 @@ const RT_TABLE_MAIN: u32 = 254;
 /// A subnet that is in use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct UsedSubnet {
-    /// An address of it.
+    /// An address in the subnet.
     pub address: Ipv4Addr,
-    /// The length of its prefix, in bits; not 0.
+    /// The prefix length in bits; never 0.
     pub prefix_len: u8,
 }
 
-/// The subnets of the host's interfaces and routes, but for the default route.
+/// The subnets of the host's interfaces and routes, except the default route.
 ///
 /// # Errors
-/// When the kernel refuses.
+/// When a netlink request fails.
 pub fn taken_subnets() -> Result<Vec<UsedSubnet>, NetworkError> {
     HostSubnets::default().taken()
 }
 
-/// The host's addresses and routes. What is added comes by the kernel's notifications; after a removal all is read again, since the
-/// kernel does not tell of the routes that go with an address or an interface.
+/// A cache of the host's addresses and routes. Additions arrive as netlink notifications. A removal forces a
+/// reload, because the kernel does not report routes deleted along with an address or interface.
 #[derive(Debug, Default)]
 pub(crate) struct HostSubnets(Option<SubnetCache>);
 
@@ -46,7 +46,7 @@ struct SubnetCache {
 #[derive(Debug, PartialEq, Eq)]
 struct Route {
     destination: UsedSubnet,
-    /// Its interface, if it has exactly one.
+    /// The route's interface, if it has exactly one.
     link: Option<u32>,
 }
 
@@ -76,7 +76,7 @@ impl HostSubnets {
 
 impl SubnetCache {
     fn read() -> io::Result<Self> {
-        // First, so that no change falls between.
+        // Subscribe before dumping, so that no change is missed.
         let changes = InterfaceMonitor::subscribe_with_routes()?;
         let mut socket = Socket::open(Family::Route)?;
         let mut fixed = [0; 12];
@@ -89,7 +89,7 @@ impl SubnetCache {
         })
     }
 
-    /// Takes in what was added since; none if something may have gone.
+    /// Applies pending additions. Returns `None` if anything may have been removed.
     fn apply_changes(mut self) -> Option<Self> {
         for change in self.changes.take()? {
             if let Some(address) = route::read_address(&change) {
@@ -121,10 +121,10 @@ fn add<T: PartialEq>(all: &mut Vec<T>, one: T) {
     }
 }
 
-/// The subnet of a bridge that an engine has made; none without such a bridge, or for one of somebody else's.
+/// The subnet of a bridge created by Berth, or `None` if the bridge is missing or was created externally.
 ///
 /// # Errors
-/// When the kernel refuses.
+/// When a netlink request fails.
 pub fn subnet_of_bridge(name: &str) -> Result<Option<UsedSubnet>, NetworkError> {
     let failed = || NetworkError::kernel(format!("looking up the bridge {name:?}"));
     let mut socket = Socket::open(Family::Route).map_err(failed())?;
@@ -133,7 +133,7 @@ pub fn subnet_of_bridge(name: &str) -> Result<Option<UsedSubnet>, NetworkError> 
     };
     let addresses = route::addresses(&mut socket).map_err(failed())?;
     let mut own = addresses.iter().filter(|found| found.index == link.index);
-    // The mark is made of the address.
+    // Berth's bridges have a MAC derived from their IP address.
     let marked = own.find(|found| link.kind == "bridge" && link.mac == bridge_mac(found.address));
     Ok(marked.map(|found| UsedSubnet {
         address: masked(found.address, found.prefix_len),

@@ -1,4 +1,4 @@
-//! Kernel settings below `/proc/sys`, of the network namespace of the calling thread.
+//! Reads and writes sysctls in the calling thread's network namespace.
 
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
@@ -11,11 +11,11 @@ use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, 
 
 use super::error::NetworkError;
 
-/// Looks by one view before there is a new one.
+/// How often a private procfs mount is used before it is replaced.
 const MAX_MOUNT_USES: u32 = 64;
 
-/// A view of `/proc` for new namespaces. In the usual one each look at `sys/net` passes the entries of all namespaces that were looked
-/// at before: with a thousand containers that would cost a start more than anything else.
+/// A private procfs mount for new namespaces. In the shared `/proc`, each `sys/net` lookup scans the cached
+/// entries of all earlier namespaces, which would dominate start time with a thousand containers.
 #[derive(Debug)]
 struct PrivateProcfs {
     root: Arc<OwnedFd>,
@@ -38,7 +38,7 @@ impl PrivateProcfs {
         })
     }
 
-    /// The present one; none where there can be none.
+    /// Returns the current private mount, or `None` if procfs cannot be mounted.
     fn take() -> Option<Arc<OwnedFd>> {
         let mut view = PRIVATE_PROCFS.lock().unwrap_or_else(PoisonError::into_inner);
         if view.as_ref().is_none_or(|view| view.uses_left == 0) {
@@ -50,12 +50,12 @@ impl PrivateProcfs {
     }
 }
 
-/// Where settings are looked for.
+/// Sysctl access through a private procfs mount, or through `/proc`.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Sysctls(Option<Arc<OwnedFd>>);
 
 impl Sysctls {
-    /// Those of a new namespace, in which the calling thread is.
+    /// Sysctl access for the new namespace that the calling thread is in.
     pub(crate) fn for_new_namespace() -> Self {
         Self(PrivateProcfs::take())
     }
@@ -73,7 +73,7 @@ impl Sysctls {
         self.open(path, OFlags::WRONLY)?.write_all(value.as_bytes())
     }
 
-    /// Writes a setting; one that has the value already is left alone.
+    /// Writes a sysctl unless it already has the value.
     pub(crate) fn set(&self, path: &str, value: &str) -> Result<(), NetworkError> {
         if self.get(path)?.as_deref() == Some(value) {
             return Ok(());
@@ -81,7 +81,7 @@ impl Sysctls {
         self.put(path, value).map_err(failure(path))
     }
 
-    /// Like [`Sysctls::set`] for a setting that a kernel without IPv6 does not have.
+    /// Like [`Sysctls::set`], but ignores a missing sysctl, as on a kernel without IPv6.
     pub(crate) fn set_if_exists(&self, path: &str, value: &str) -> Result<(), NetworkError> {
         match self.get(path)? {
             Some(now) if now != value => self.put(path, value).map_err(failure(path)),
@@ -89,7 +89,7 @@ impl Sysctls {
         }
     }
 
-    /// Writes a setting without a look at what it is; a kernel that does not have it is no error.
+    /// Writes a sysctl without reading it first. Ignores a missing sysctl.
     pub(crate) fn write_if_exists(&self, path: &str, value: &str) -> Result<(), NetworkError> {
         match self.put(path, value) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failure(path)(error)),
@@ -97,7 +97,7 @@ impl Sysctls {
         }
     }
 
-    /// Reads a setting; `None` when the kernel does not have it.
+    /// Reads a sysctl; `None` if the kernel does not have it.
     pub(crate) fn get(&self, path: &str) -> Result<Option<String>, NetworkError> {
         let mut value = String::new();
         let read = self
@@ -111,17 +111,17 @@ impl Sysctls {
     }
 }
 
-/// [`Sysctls::set`] of the host.
+/// [`Sysctls::set`] on the host.
 pub(crate) fn set(path: &str, value: &str) -> Result<(), NetworkError> {
     Sysctls::default().set(path, value)
 }
 
-/// [`Sysctls::set_if_exists`] of the host.
+/// [`Sysctls::set_if_exists`] on the host.
 pub(crate) fn set_if_exists(path: &str, value: &str) -> Result<(), NetworkError> {
     Sysctls::default().set_if_exists(path, value)
 }
 
-/// [`Sysctls::get`] of the host.
+/// [`Sysctls::get`] on the host.
 pub(crate) fn get(path: &str) -> Result<Option<String>, NetworkError> {
     Sysctls::default().get(path)
 }

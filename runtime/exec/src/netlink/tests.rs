@@ -1,5 +1,5 @@
-//! The network part against the real kernel, with real connections. Each test has a network namespace for its host, so
-//! the host of the test run is not touched. Needs root, and says so when it is not.
+//! Networking tests against the real kernel, with real connections. Each test uses its own network namespace
+//! as the host, leaving the real host untouched. Requires root.
 
 mod firewall;
 mod ipv6;
@@ -26,7 +26,7 @@ use crate::nft::{self, PortForward};
 const TABLE: &str = "berth-test";
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Long enough for a packet on a machine that is busy: what is dropped is dropped at once.
+/// How long to wait before concluding that a packet was dropped; enough for delivery on a busy machine.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_millis(400);
 
 fn bridge() -> BridgeConfig {
@@ -55,7 +55,7 @@ fn endpoint(bridge: &BridgeConfig, last: u8) -> Endpoint {
     }
 }
 
-/// Runs `test` on a thread whose network is empty but for `lo`; everything goes away with it.
+/// Runs `test` on a thread in a temporary network namespace that has only `lo`.
 fn in_host_netns(test: impl FnOnce() + Send) {
     thread::scope(|scope| {
         let host = scope.spawn(|| {
@@ -76,7 +76,7 @@ fn loopback_only_namespace() -> Result<OwnedFd, NetworkError> {
     container_netns::on_temporary_thread(|| set_up_namespace(None, None, |_| ()))
 }
 
-/// Runs `work` inside of a container's network.
+/// Runs `work` in a container's network namespace.
 fn inside<T: Send>(namespace: &OwnedFd, work: impl FnOnce() -> T + Send) -> T {
     thread::scope(|scope| {
         let worker = scope.spawn(|| {
@@ -87,7 +87,7 @@ fn inside<T: Send>(namespace: &OwnedFd, work: impl FnOnce() -> T + Send) -> T {
     })
 }
 
-/// Answers every connection with the address it comes from, until the test is over.
+/// Starts a server that replies to each connection with the client's address.
 fn serve(namespace: &OwnedFd, port: u16) {
     let namespace = namespace.try_clone().unwrap();
     let (ready, is_ready) = mpsc::channel();
@@ -104,7 +104,7 @@ fn serve(namespace: &OwnedFd, port: u16) {
     is_ready.recv_timeout(TIMEOUT).unwrap();
 }
 
-/// Who the server at this address says that we are.
+/// Connects to the server and returns the source address that it saw.
 fn observed_source(address: Ipv4Addr, port: u16) -> std::io::Result<String> {
     let mut stream = TcpStream::connect_timeout(&SocketAddr::V4(SocketAddrV4::new(address, port)), TIMEOUT)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
@@ -270,7 +270,7 @@ fn external_hosts_reach_only_published_ports() {
         assert_eq!(seen, "198.51.100.2", "the source is kept");
         assert!(inside(&outside, || is_unreachable(web.address, 80)));
         let seen = inside(&namespace, || observed_source(neighbour.address, 80)).unwrap();
-        assert_eq!(seen, "198.51.100.1", "the container hides behind the host");
+        assert_eq!(seen, "198.51.100.1", "the container's address is masqueraded");
     });
 }
 
@@ -296,7 +296,11 @@ fn network_without_masquerade_keeps_source_address() {
         serve(&namespace, 80);
         serve(&outside, 80);
         let seen = inside(&namespace, || observed_source(neighbour.address, 80)).unwrap();
-        assert_eq!(seen, web.address.to_string(), "and the answer came back");
+        assert_eq!(
+            seen,
+            web.address.to_string(),
+            "the source address is kept and the reply arrives"
+        );
         assert!(
             inside(&outside, || is_unreachable(web.address, 80)),
             "not published"
@@ -327,7 +331,7 @@ fn containers_cannot_reach_host_loopback() {
         nft::remove_table(TABLE).unwrap();
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let reached = inside(&namespace, || TcpStream::connect_timeout(&address, TIMEOUT));
-        reached.expect("it is the table that keeps the packets away");
+        reached.expect("reachable once the nftables table is removed");
     });
 }
 
@@ -357,7 +361,7 @@ fn udp_port_moves_to_new_container_after_conntrack_flush() {
             client.send_to(b"hello", (Ipv4Addr::LOCALHOST, 5300)).unwrap();
             assert_eq!(receiver.recv(&mut buffer).unwrap(), 5);
             nft::unpublish(TABLE, &[port]).unwrap();
-            // Without this the second round's datagram follows the first round's flow.
+            // Otherwise the second iteration's datagram would match the first one's conntrack entry.
             flush_flows(endpoint.address.into()).unwrap();
         }
     });
@@ -380,10 +384,10 @@ fn publishing_udp_port_redirects_existing_flow() {
             protocol: Protocol::Udp,
             ..published(Ipv4Addr::UNSPECIFIED, 5300, endpoint.address, 53)
         };
-        // Of many ports only those are looked at that have a flow.
+        // With many ports, only those with conntrack entries are flushed.
         let more = (5290..5310).map(|host_port| PortForward { host_port, ..port });
         for ports in [vec![port], more.collect()] {
-            // Its flow begins while nobody has the port.
+            // Create the conntrack entry while the port is unpublished.
             client.send_to(b"lost", (Ipv4Addr::LOCALHOST, 5300)).unwrap();
             nft::publish(TABLE, &ports).unwrap();
             client.send_to(b"hello", (Ipv4Addr::LOCALHOST, 5300)).unwrap();
@@ -424,7 +428,7 @@ fn default_gateway_is_reachable_except_from_internal_networks() {
             inside(&namespace, || !is_unreachable(own.address, port))
         };
         assert_eq!([&own, &open, &closed].map(reaches), [true, true, false]);
-        // The same when they come one after the other.
+        // Adding the networks one at a time gives the same result.
         nft::remove_table(TABLE).unwrap();
         for count in 1..=networks.len() {
             nft::add_network(TABLE, &networks[..count]).unwrap();
@@ -444,7 +448,7 @@ fn the_first_packet_of_a_container_arrives() {
         for last in 2..=100 {
             let namespace = connect(&endpoint(&bridge, last)).unwrap();
             inside(&namespace, || {
-                // A second question for the hardware address would hide that the first was lost.
+                // An ARP retry would hide the loss of the first request.
                 sysctl::set("net/ipv4/neigh/eth0/mcast_solicit", "1").unwrap();
                 let container = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).unwrap();
                 container.send_to(&[last], host.local_addr().unwrap()).unwrap();
@@ -456,7 +460,7 @@ fn the_first_packet_of_a_container_arrives() {
     });
 }
 
-/// The longest packet of the container's interface, and of the bridge.
+/// The MTUs of the container's interface and of the bridge.
 fn mtus(bridge: &BridgeConfig) -> (u32, u32) {
     let namespace = connect(&endpoint(bridge, 2)).unwrap();
     let mtu = |name: &str| {
@@ -473,8 +477,8 @@ fn mtu_follows_default_route() {
     in_host_netns(|| {
         let bridge = bridge();
         ensure_bridge(&bridge).unwrap();
-        assert_eq!(mtus(&bridge), (1500, 1500), "without a way out");
-        // A cloud's network, and a default route by it.
+        assert_eq!(mtus(&bridge), (1500, 1500), "without a default route");
+        // Simulate a cloud uplink with a smaller MTU and the default route.
         let uplink = BridgeConfig {
             name: "cloud".to_owned(),
             address: Ipv4Addr::new(10, 9, 8, 2),
@@ -590,9 +594,13 @@ fn external_bridge_is_not_removed() {
         remove_bridge(&bridge, None).unwrap();
         let left = route::link(&mut socket, &bridge.name).unwrap();
         assert_eq!(left.as_ref().map(|link| link.kind.as_str()), Some("bridge"));
-        assert_eq!(addresses(&mut socket), 0, "it was lent one");
+        assert_eq!(
+            addresses(&mut socket),
+            0,
+            "the address that was assigned is removed"
+        );
         remove_bridge(&bridge, None).unwrap();
-        // One's own goes, also when another engine process has made it.
+        // Berth's own bridge is removed, even if another engine process created it.
         let link = left.unwrap();
         route::delete(&mut socket, link.index).unwrap();
         assert!(ensure_bridge(&bridge).unwrap());
@@ -605,7 +613,7 @@ fn external_bridge_is_not_removed() {
 #[test]
 fn new_bridge_is_removed_when_setup_fails() {
     in_host_netns(|| {
-        // This thread sees no settings of interfaces.
+        // Hide the per-interface sysctls from this thread.
         unshare(CloneFlags::CLONE_NEWNS).unwrap();
         let own = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
         mount_change(c"/", own).unwrap();
@@ -615,7 +623,7 @@ fn new_bridge_is_removed_when_setup_fails() {
         ensure_bridge(&bridge).unwrap_err();
         let mut socket = Socket::open(Family::Route).unwrap();
         assert_eq!(route::link(&mut socket, &bridge.name).unwrap(), None);
-        // One that was there stays.
+        // A pre-existing bridge is kept.
         route::add_bridge(&mut socket, &bridge.name, [0x0a, 1, 2, 3, 4, 5]).unwrap();
         ensure_bridge(&bridge).unwrap_err();
         assert!(route::link(&mut socket, &bridge.name).unwrap().is_some());

@@ -1,4 +1,4 @@
-//! What is plugged into what on the host, as it is now, and how containers come back to a bridge that was made anew.
+//! Reads which interfaces are attached to which bridges, and reattaches containers to a recreated bridge.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,26 +8,26 @@ use super::route::{self, Link, LinkAddress};
 use super::socket::{Family, Socket};
 use super::{BridgeConfig, Endpoint, bridge_netfilter_enabled};
 
-/// Some of the host's interfaces at one moment.
+/// A snapshot of selected host interfaces.
 pub(crate) struct LinkSnapshot {
     host: Socket,
     links: BTreeMap<String, Link>,
     addresses: Vec<LinkAddress>,
 }
 
-/// Where the host's end of a container's pair is.
+/// The state of the host end of a container's veth pair.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PortState {
-    /// In its bridge, or there is no such bridge.
+    /// Attached to its bridge, or the bridge does not exist; nothing to repair.
     Attached,
-    /// In no bridge, or in another one.
+    /// Not attached, or attached to another bridge.
     Detached(u32),
-    /// Nowhere.
+    /// The interface does not exist.
     Missing,
 }
 
 impl LinkSnapshot {
-    /// Reads those of these names.
+    /// Reads all bridge ports and the interfaces with these names.
     pub(crate) fn read(names: &BTreeSet<&str>) -> Result<Self, NetworkError> {
         let failed = || NetworkError::kernel("listing the interfaces of the host");
         let mut host = Socket::open(Family::Route).map_err(failed())?;
@@ -52,7 +52,7 @@ impl LinkSnapshot {
         self.links.contains_key(name)
     }
 
-    /// Whether a bridge is there, is up and has its address.
+    /// Whether a bridge exists, is up and has its address.
     pub(crate) fn is_bridge_ready(&self, bridge: &BridgeConfig) -> bool {
         let link = self.links.get(&bridge.name).filter(|link| link.is_up);
         link.is_some_and(|link| {
@@ -61,7 +61,7 @@ impl LinkSnapshot {
         })
     }
 
-    /// Where a container's place is.
+    /// The state of an endpoint's bridge port.
     pub(crate) fn port(&self, endpoint: &Endpoint) -> PortState {
         let Some(bridge) = self.links.get(&endpoint.bridge) else {
             return PortState::Attached;
@@ -73,7 +73,7 @@ impl LinkSnapshot {
         }
     }
 
-    /// Makes an interface a port of its bridge again. What is in the container has stayed as it was.
+    /// Reattaches an interface to its bridge. The container's end is unchanged.
     pub(crate) fn reattach(&mut self, port: u32, endpoint: &Endpoint) -> Result<(), NetworkError> {
         let name = &endpoint.host_interface;
         let failed = || NetworkError::kernel(format!("plugging {name:?} into its bridge"));

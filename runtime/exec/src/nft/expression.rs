@@ -1,4 +1,4 @@
-//! The parts of a rule as the kernel's virtual machine takes them: load into a register, compare, act.
+//! Encodes rule expressions for the nftables virtual machine: register loads, comparisons and actions.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -8,12 +8,12 @@ use crate::netlink::{Message, mask};
 /// Register 1, 16 bytes; the verdict has register 0.
 const REGISTER: u32 = 1;
 
-/// The words of 32 bits of register 1.
+/// The 32-bit registers that alias register 1.
 const REG32_00: u32 = 8;
 const REG32_01: u32 = 9;
 const REG32_02: u32 = 10;
 
-/// Behind an IPv6 address in register 1.
+/// The 32-bit registers that follow an IPv6 address in register 1.
 const REG32_04: u32 = 12;
 const REG32_05: u32 = 13;
 
@@ -24,10 +24,11 @@ const DATA_VALUE: u16 = 1;
 const DATA_VERDICT: u16 = 2;
 const VERDICT_CODE: u16 = 1;
 
-/// Names of interfaces and of their kinds are compared over all of their bytes.
+/// Interface names and link types are compared as zero-padded 16-byte values.
 const NAME_BYTES: usize = 16;
 
-/// No interface has this kind, and a rule that asks for a device's kind does not match. `nft` could not load an empty word again.
+/// A link type that no interface has. `!= "none"` matches exactly the virtual interfaces, since a physical
+/// device has no type to compare. `nft` could not reload an empty string.
 const NO_KIND: &str = "none";
 
 const NETWORK_HEADER: u32 = 1;
@@ -62,52 +63,52 @@ const NAT_DESTINATION: u32 = 1;
 const EQUAL: u32 = 0;
 const NOT_EQUAL: u32 = 1;
 
-/// One expression, or the few that make one test.
+/// A match or action in a rule; it may encode to several nftables expressions.
 #[derive(Debug, Clone)]
 pub(super) enum Expression {
     /// The packet is IPv4.
     Ipv4,
     /// The packet is IPv6.
     Ipv6,
-    /// It came in by this interface, or did not.
+    /// The input interface is, or is not, this one.
     InputInterface(String, Comparison),
-    /// These fields together are a key of this set.
+    /// The concatenation of these fields is in the set.
     In(Vec<Field>, Set),
-    /// They are not.
+    /// The concatenation of these fields is not in the set.
     NotIn(Vec<Field>, Set),
-    /// It came in by a virtual interface: a bridge, a tunnel. A device has no kind.
+    /// The input interface is virtual, such as a bridge or tunnel. Physical devices have no link type.
     InputIsVirtual,
-    /// It goes out by a virtual interface.
+    /// The output interface is virtual.
     OutputIsVirtual,
-    /// Its source is in this network.
+    /// The source address is in this subnet.
     From([u8; 4], u32),
-    /// Its destination is in this network.
+    /// The destination address is in this subnet.
     To([u8; 4], u32),
-    /// Its destination is in this IPv6 network, whose length is in bits, or is not.
+    /// The destination is, or is not, in the IPv6 subnet with this prefix length.
     To6(Ipv6Addr, u8, Comparison),
-    /// Its destination is an address of the host.
+    /// The destination is a local address of the host.
     ToHost,
-    /// It belongs to a connection that was let through.
+    /// The conntrack state is established or related.
     Established,
-    /// Its destination was translated.
+    /// The connection was DNATed.
     Translated,
-    /// Translates the destination by protocol and port, when this map has them.
+    /// DNAT through this map, keyed by protocol and port.
     DnatByPort(&'static str),
-    /// Translates the destination by address, protocol and port, when this map has them.
+    /// DNAT through this map, keyed by address, protocol and port.
     DnatByAddress(&'static str),
-    /// The same for IPv6.
+    /// IPv6 DNAT, keyed by protocol and port.
     DnatByPort6(&'static str),
-    /// The same for IPv6.
+    /// IPv6 DNAT, keyed by address, protocol and port.
     DnatByAddress6(&'static str),
-    /// Gives it the address of the interface by which it goes out.
+    /// Rewrites the source to the output interface's address.
     Masquerade,
-    /// Lets it pass this chain.
+    /// Accepts the packet in this chain.
     Accept,
-    /// Ends it.
+    /// Drops the packet.
     Drop,
 }
 
-/// The family of a subnet, and its length in bits.
+/// A subnet's IP family and prefix length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Prefix {
     V4(u8),
@@ -115,7 +116,7 @@ pub(super) enum Prefix {
 }
 
 impl Prefix {
-    /// A whole address.
+    /// A full IPv6 address.
     pub(super) const ADDRESS6: Self = Self::V6(128);
 
     fn mask(self) -> Vec<u8> {
@@ -125,7 +126,7 @@ impl Prefix {
         }
     }
 
-    /// The first address of the subnet that has this one, which is of the same family.
+    /// Masks `address`, which must be of the same family, to its network address.
     pub(super) fn network_address(self, address: IpAddr) -> Vec<u8> {
         let bytes = match address {
             IpAddr::V4(address) => address.octets().to_vec(),
@@ -139,21 +140,21 @@ impl Prefix {
     }
 }
 
-/// Something of a packet that a set is asked for.
+/// A packet field used as a set lookup key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Field {
-    /// The interface by which it came in.
+    /// The input interface.
     In,
-    /// The one by which it goes out.
+    /// The output interface.
     Out,
-    /// Its source, cut to a length.
+    /// The source address, masked to a prefix.
     Source(Prefix),
-    /// Its destination, likewise.
+    /// The destination address, masked to a prefix.
     Destination(Prefix),
 }
 
 impl Field {
-    /// The number that `nft` has for its type.
+    /// The field's `nft` data type ID.
     pub(super) fn kind(self) -> u32 {
         match self {
             Self::Source(Prefix::V4(_)) | Self::Destination(Prefix::V4(_)) => 7,
@@ -186,12 +187,12 @@ impl Field {
     }
 }
 
-/// Whether a test asks for the value or for any other.
+/// A comparison operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Comparison {
-    /// The value.
+    /// Equal.
     Is,
-    /// Any other.
+    /// Not equal.
     IsNot,
 }
 
@@ -205,7 +206,7 @@ impl Comparison {
 }
 
 impl Expression {
-    /// Appends the expression to the list of a rule.
+    /// Appends the expression to a rule's expression list.
     pub(super) fn encode(&self, list: Message) -> Message {
         match self {
             Self::Ipv4 => compare(meta(list, META_NFPROTO, REGISTER), EQUAL, &[NFPROTO_IPV4]),
@@ -269,7 +270,7 @@ fn expression(list: Message, name: &str, fill: impl FnOnce(Message) -> Message) 
     })
 }
 
-/// Numbers of nftables are in network order; values in registers are not touched.
+/// Appends a `u32` attribute in network byte order. Register values, by contrast, are not converted.
 fn number(message: Message, kind: u16, value: u32) -> Message {
     message.attribute(kind, &value.to_be_bytes())
 }
@@ -303,7 +304,7 @@ fn and(list: Message, register: u32, mask: &[u8]) -> Message {
     })
 }
 
-/// The name of an interface as it stands in a register.
+/// An interface name, zero-padded as in a register.
 pub(super) fn interface(name: &str) -> [u8; NAME_BYTES] {
     let mut value = [0; NAME_BYTES];
     let length = name.len().min(NAME_BYTES - 1);

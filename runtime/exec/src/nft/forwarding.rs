@@ -1,4 +1,5 @@
-//! Forwarding of a family: switched on when it is needed, and guarded where it was us who did it.
+//! Enables IP forwarding on demand. If Berth enabled it, a guard table stops the host from routing between
+//! physical interfaces.
 
 use std::fs;
 use std::path::Path;
@@ -7,12 +8,12 @@ use super::expression::Expression;
 use super::transaction::{Hook, Transaction, open, our_tables};
 use crate::netlink::{NetworkError, Socket, get_setting, set_setting};
 
-/// The setting of a family.
+/// The forwarding sysctl and guard table of one IP family.
 #[derive(Debug)]
 pub(super) struct Forwarding {
     setting: &'static str,
-    /// The table that stands where an engine switched the setting on. All engines of the host share it, and it stays with the
-    /// setting until the host starts again.
+    /// The guard table, created when an engine enables forwarding. All engines on the host share it, and like
+    /// the sysctl it stays until reboot.
     guard: &'static str,
     family: Expression,
 }
@@ -29,7 +30,7 @@ pub(super) const IPV6: Forwarding = Forwarding {
     family: Expression::Ipv6,
 };
 
-/// The interfaces with their IPv6 settings.
+/// The directory of per-interface IPv6 sysctls.
 const IPV6_CONF_DIR: &str = "/proc/sys/net/ipv6/conf";
 
 const FORWARD: Hook = Hook {
@@ -38,16 +39,17 @@ const FORWARD: Hook = Hook {
     priority: 0,
 };
 
-/// The file in an engine's run directory that has the guards it saw last. Nothing else tells afterwards who switched forwarding on.
+/// The file in the run directory that lists the last seen guard tables. After a ruleset flush it is the only
+/// record that Berth enabled forwarding.
 const STATE_FILE: &str = "forwarding";
 
-/// Another one after each start of the host, which switches forwarding off.
+/// The boot ID, used to detect a reboot, which resets forwarding.
 const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
 
-/// The network that the settings and tables are those of.
+/// Identifies the network namespace that the sysctls and tables belong to.
 const NETNS_PATH: &str = "/proc/thread-self/ns/net";
 
-/// The guards that the host has.
+/// The nftables tables that restrict IP forwarding enabled by Berth.
 #[derive(Debug, Default)]
 pub(crate) struct ForwardingGuards(Vec<&'static Forwarding>);
 
@@ -62,18 +64,18 @@ impl ForwardingGuards {
         self.0.iter().map(|forwarding| forwarding.guard)
     }
 
-    /// Writes them down for the next engine.
+    /// Saves the list of guard tables for the next engine.
     pub(crate) fn save(&self, run_dir: &Path) {
         let lines = boot_and_netns_id()
             .into_iter()
             .chain(self.names().map(ToOwned::to_owned));
         let text = lines.collect::<Vec<_>>().join("\n");
         if let Err(error) = fs::write(run_dir.join(STATE_FILE), text) {
-            tracing::debug!(%error, "the guards of forwarding are not written down");
+            tracing::debug!(%error, "cannot save the list of forwarding guard tables");
         }
     }
 
-    /// Those that an engine of this directory saw last, as far as the host still forwards.
+    /// Loads the saved guard tables, for the IP families that still have forwarding on.
     pub(crate) fn saved(run_dir: &Path) -> Self {
         let text = fs::read_to_string(run_dir.join(STATE_FILE)).unwrap_or_default();
         let mut lines = text.lines();
@@ -92,7 +94,7 @@ impl ForwardingGuards {
         )
     }
 
-    /// Those that are there.
+    /// Lists the guard tables that currently exist.
     pub(crate) fn find() -> Result<Self, NetworkError> {
         let listed = our_tables(&mut open()?).map_err(NetworkError::kernel("listing the nftables tables"))?;
         let both = [&IPV4, &IPV6].into_iter();
@@ -102,7 +104,7 @@ impl ForwardingGuards {
         ))
     }
 
-    /// Makes them again after somebody has removed all tables of the host: forwarding is still on.
+    /// Recreates the guard tables after a ruleset flush, since forwarding is still on.
     pub(crate) fn restore(&self) -> Result<(), NetworkError> {
         let mut socket = open()?;
         self.0
@@ -111,15 +113,15 @@ impl ForwardingGuards {
     }
 }
 
-/// This start of the host, and this network of it.
+/// Identifies the current boot and network namespace.
 fn boot_and_netns_id() -> Option<String> {
     let boot = fs::read_to_string(BOOT_ID_PATH).ok()?;
     let network = fs::read_link(NETNS_PATH).ok()?;
     Some(format!("{} {}", boot.trim(), network.display()))
 }
 
-/// Switches forwarding on, for good: others on the host may rely on it from then on. If it was off, the host goes on to
-/// route nothing between its devices; what comes from a bridge or a tunnel, or goes there, is for their owners to judge.
+/// Enables forwarding permanently, since other software may come to rely on it. If it was off, a guard table
+/// keeps blocking traffic between physical interfaces; bridge and tunnel traffic is left to other rules.
 pub(super) fn enable(socket: &mut Socket, forwarding: &Forwarding) -> Result<(), NetworkError> {
     let listed = our_tables(socket).map_err(NetworkError::kernel("listing the nftables tables"))?;
     let guarded = listed.iter().any(|table| table == forwarding.guard);
@@ -140,7 +142,7 @@ pub(super) fn enable(socket: &mut Socket, forwarding: &Forwarding) -> Result<(),
 fn create_guard(socket: &mut Socket, forwarding: &Forwarding) -> Result<(), NetworkError> {
     let mut guard = Transaction::new(forwarding.guard);
     guard.table();
-    // A device without a kind ends the rule at the comparison.
+    // A physical device has no link type, so it matches neither accept rule.
     guard.chain(
         "forward",
         FORWARD,
@@ -151,13 +153,13 @@ fn create_guard(socket: &mut Socket, forwarding: &Forwarding) -> Result<(), Netw
         ],
     );
     guard.commit(socket).map_err(NetworkError::kernel(format!(
-        "making the nftables table {:?}",
+        "creating the nftables table {:?}",
         forwarding.guard
     )))
 }
 
-/// A host that forwards believes no router advertisement any more, unless its interfaces say so with a 2, which means the
-/// same as 1 for one that does not: without this it would lose its own default route.
+/// Changes `accept_ra` from 1 to 2. Otherwise enabling forwarding makes the host ignore router advertisements
+/// and lose its default route. Without forwarding, 2 behaves like 1.
 fn keep_accepting_ra() -> Result<(), NetworkError> {
     for entry in std::fs::read_dir(IPV6_CONF_DIR).into_iter().flatten().flatten() {
         let setting = format!("net/ipv6/conf/{}/accept_ra", entry.file_name().to_string_lossy());

@@ -1,4 +1,5 @@
-//! Published ports as elements of two maps: for one address of the host, and for all of them; for IPv6 two more.
+//! Published ports as nftables map elements. Each IP family has one map for specific host addresses and one
+//! for the wildcard address.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -8,17 +9,17 @@ use crate::netlink::Protocol;
 const IPPROTO_TCP: u8 = 6;
 const IPPROTO_UDP: u8 = 17;
 
-/// Type numbers of nft, for listings.
+/// `nft` data type IDs, which it needs to list the maps.
 const TYPE_ADDRESS: u32 = 7;
 const TYPE_ADDRESS6: u32 = 8;
 const TYPE_PROTOCOL: u32 = 12;
 const TYPE_PORT: u32 = 13;
 const TYPE_BITS: u32 = 6;
 
-/// Every part of a key or value takes whole words.
+/// Each field of a key or value is padded to a multiple of this many bytes.
 const FIELD_ALIGN: usize = 4;
 
-/// Protocol and port of the host, to address and port of a container.
+/// Maps protocol and host port to container address and port.
 pub(super) const WILDCARD_MAP: Map = Map {
     name: "published",
     id: 1,
@@ -28,7 +29,7 @@ pub(super) const WILDCARD_MAP: Map = Map {
     data_bytes: 8,
 };
 
-/// Address, protocol and port of the host, to address and port of a container.
+/// Maps host address, protocol and port to container address and port.
 pub(super) const ADDRESS_MAP: Map = Map {
     name: "published_at",
     id: 2,
@@ -38,7 +39,7 @@ pub(super) const ADDRESS_MAP: Map = Map {
     data_bytes: 8,
 };
 
-/// [`WILDCARD_MAP`] of IPv6.
+/// [`WILDCARD_MAP`] for IPv6.
 pub(super) const WILDCARD_MAP6: Map = Map {
     name: "published6",
     id: 3,
@@ -47,7 +48,7 @@ pub(super) const WILDCARD_MAP6: Map = Map {
     ..WILDCARD_MAP
 };
 
-/// [`ADDRESS_MAP`] of IPv6.
+/// [`ADDRESS_MAP`] for IPv6.
 pub(super) const ADDRESS_MAP6: Map = Map {
     name: "published6_at",
     id: 4,
@@ -57,7 +58,7 @@ pub(super) const ADDRESS_MAP6: Map = Map {
     data_bytes: 20,
 };
 
-/// All of them. Those of IPv6 are there only when a network has it.
+/// All port maps. The IPv6 maps exist only if a network has IPv6.
 pub(super) const MAPS: [&Map; 4] = [&WILDCARD_MAP, &ADDRESS_MAP, &WILDCARD_MAP6, &ADDRESS_MAP6];
 
 /// A published port.
@@ -65,18 +66,18 @@ pub(super) const MAPS: [&Map; 4] = [&WILDCARD_MAP, &ADDRESS_MAP, &WILDCARD_MAP6,
 pub struct PortForward {
     /// TCP or UDP.
     pub protocol: Protocol,
-    /// The address of the host, `0.0.0.0` or `::` for all of the family.
+    /// The host address, or the wildcard `0.0.0.0` or `::`.
     pub host_address: IpAddr,
-    /// The port of the host.
+    /// The host port.
     pub host_port: u16,
-    /// The address of the container, of the same family.
+    /// The container address, in the same IP family.
     pub address: IpAddr,
-    /// The port of the container.
+    /// The container port.
     pub port: u16,
 }
 
 impl PortForward {
-    /// The map that it belongs to.
+    /// The nftables map that holds this port mapping.
     pub(super) fn map(&self) -> &'static Map {
         match (self.host_address, self.host_address.is_unspecified()) {
             (IpAddr::V4(_), true) => &WILDCARD_MAP,
@@ -99,7 +100,7 @@ impl PortForward {
         Element { key, data }
     }
 
-    /// Reads an element of any map; `None` for what is not one of ours.
+    /// Decodes an element of any port map; `None` if its format is unexpected.
     pub(super) fn read(element: &Element) -> Option<Self> {
         let (address, port) = split_port(&element.data)?;
         let (rest, host_port) = split_port(&element.key)?;
@@ -138,7 +139,7 @@ fn read_address(bytes: &[u8]) -> Option<IpAddr> {
         .ok()
 }
 
-/// The port at the end of a key or value, and what is before it.
+/// Splits the trailing port off a map key or value.
 fn split_port(bytes: &[u8]) -> Option<(&[u8], u16)> {
     let (rest, [high, low, _, _]) = bytes.split_last_chunk::<FIELD_ALIGN>()?;
     Some((rest, u16::from_be_bytes([*high, *low])))

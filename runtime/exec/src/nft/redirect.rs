@@ -1,5 +1,5 @@
-//! In the network namespace of a container: what is sent to the resolver's address, or to a linked service, goes to the sockets
-//! of the engine.
+//! DNAT rules inside a container's network namespace that redirect DNS and linked-service traffic to the
+//! engine's sockets.
 
 use std::net::Ipv4Addr;
 
@@ -9,15 +9,14 @@ use super::published::{ADDRESS_MAP, PortForward};
 use super::transaction::{Transaction, open};
 use crate::netlink::{NetworkError, Protocol};
 
-/// The tables. A container that may change its own network may change these too.
+/// The table names. A container with `CAP_NET_ADMIN` can modify these tables.
 const DNS_TABLE: &str = "berth_names";
 const SERVICES_TABLE: &str = "berth_services";
 
-/// The port of name servers.
 const DNS_PORT: u16 = 53;
 
-/// Leads port 53 of `address` to these ports of it, in the network namespace of the calling thread. What led there
-/// before does so no more.
+/// Redirects port 53 of `address` to these ports in the calling thread's network namespace, replacing earlier
+/// redirects.
 pub(crate) fn redirect_dns(address: Ipv4Addr, udp_port: u16, tcp_port: u16) -> Result<(), NetworkError> {
     let ports = [(Protocol::Udp, udp_port), (Protocol::Tcp, tcp_port)].map(|(protocol, port)| PortForward {
         protocol,
@@ -26,12 +25,16 @@ pub(crate) fn redirect_dns(address: Ipv4Addr, udp_port: u16, tcp_port: u16) -> R
         address: address.into(),
         port,
     });
-    replace_redirects(DNS_TABLE, &ports, "leading the container to its resolver")
+    replace_redirects(DNS_TABLE, &ports, "redirecting the container's DNS traffic")
 }
 
-/// Leads ports of linked services, in the network namespace of the calling thread, and no others any more.
+/// Redirects the ports of linked services in the calling thread's network namespace, replacing earlier redirects.
 pub(crate) fn redirect_services(ports: &[PortForward]) -> Result<(), NetworkError> {
-    replace_redirects(SERVICES_TABLE, ports, "leading the container to linked services")
+    replace_redirects(
+        SERVICES_TABLE,
+        ports,
+        "redirecting the container's traffic to linked services",
+    )
 }
 
 fn replace_redirects(table: &str, ports: &[PortForward], doing: &'static str) -> Result<(), NetworkError> {

@@ -1,7 +1,8 @@
 //! The chains of the table, and their rules.
 //!
-//! There are none of IPv6 as long as no network has it: a kernel may lack it. What is sent to `::1` or to a link-local address of the
-//! host is left to the socket that reserves the port, since the kernel never routes that to another interface.
+//! IPv6 rules are added only if a network has IPv6, since the kernel may lack it. Traffic to `::1` or a
+//! link-local host address goes to the socket that reserves the port, because the kernel never routes it to
+//! another interface.
 
 use std::collections::BTreeSet;
 use std::net::Ipv6Addr;
@@ -28,7 +29,7 @@ const LINK_LOCAL_PREFIX: u8 = 10;
 
 type Rules = Vec<Vec<Expression>>;
 
-/// All chains of the table. The first network is the engine's own.
+/// All chains of the table. The first network is the default network.
 pub(super) fn chains(networks: &[NetworkConfig]) -> [(&'static str, Hook, Rules); 5] {
     let prefixes = sets::prefixes(networks);
     let translation = dnat_rules(has_ipv6(networks));
@@ -58,7 +59,8 @@ fn family(prefix: Prefix) -> Expression {
     }
 }
 
-/// The bridges route to 127.0.0.0/8; without this, neighbours would reach what listens there.
+/// Drops non-loopback traffic to 127.0.0.0/8. With `route_localnet` on the bridges, it could otherwise reach
+/// the host's loopback services.
 fn only_from_loopback() -> Vec<Expression> {
     vec![
         Ipv4,
@@ -68,9 +70,9 @@ fn only_from_loopback() -> Vec<Expression> {
     ]
 }
 
-/// Containers are reached by their published ports only, so this comes before anything is translated.
+/// Drops direct traffic to container addresses, so that only published ports are reachable. Must run before DNAT.
 fn block_direct_access(default_network: &NetworkConfig, prefixes: &BTreeSet<Prefix>) -> Rules {
-    // What the host serves on the address of the engine's own network is for the others too.
+    // Other networks may also reach host services on the default bridge's address.
     let mut rules = vec![vec![
         Ipv4,
         To(default_network.bridge.address.octets(), u32::MAX),
@@ -85,7 +87,7 @@ fn block_direct_access(default_network: &NetworkConfig, prefixes: &BTreeSet<Pref
             NotIn(vec![Destination(prefix), Field::In], Set::OnBridge(prefix)),
         ];
         if matches!(prefix, Prefix::V6(_)) {
-            // The bridge's own address is the host's.
+            // Exempt the gateway address, which belongs to the host.
             rule.push(NotIn(vec![Destination(Prefix::ADDRESS6)], Set::Gateways6));
         }
         rule.push(Drop);
@@ -94,7 +96,7 @@ fn block_direct_access(default_network: &NetworkConfig, prefixes: &BTreeSet<Pref
     rules
 }
 
-/// The port of one address goes before that of all addresses.
+/// The DNAT rules. A mapping for a specific host address takes precedence over a wildcard mapping.
 fn dnat_rules(has_ipv6: bool) -> Rules {
     let mut rules = vec![
         vec![Ipv4, ToHost, DnatByAddress(ADDRESS_MAP.name)],
@@ -115,7 +117,7 @@ fn dnat_rules(has_ipv6: bool) -> Rules {
     rules
 }
 
-/// Sources that the other side could not answer get an address of the host.
+/// Masquerades packets whose source address the receiver could not reply to.
 fn masquerade(prefixes: &BTreeSet<Prefix>) -> Rules {
     let mut rules = vec![vec![
         Ipv4,
@@ -130,7 +132,8 @@ fn masquerade(prefixes: &BTreeSet<Prefix>) -> Rules {
             NotIn(vec![Source(prefix), Field::Out], Set::OnBridge(prefix)),
             Masquerade,
         ]);
-        // By address, not by interface: a bridged packet has the bridge on both sides only sometimes.
+        // Match by address, because a bridged packet does not always have the bridge as both input and output
+        // interface.
         rules.push(vec![
             family(prefix),
             Translated,
@@ -141,7 +144,8 @@ fn masquerade(prefixes: &BTreeSet<Prefix>) -> Rules {
     rules
 }
 
-/// New connections go out of a bridge, or come in by a translation. What is internal comes first: no later rule lets it pass then.
+/// Isolates the networks: new connections may leave a bridge, but enter only through DNAT. Internal networks
+/// come first, so that no accept rule overrides their isolation.
 fn isolation_rules() -> Rules {
     let crosses = || NotIn(vec![Field::In, Field::Out], Set::SameBridge);
     let to_open = || In(vec![Field::Out], Set::Open);

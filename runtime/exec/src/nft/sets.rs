@@ -1,5 +1,5 @@
-//! The networks as elements of sets. The rules that look into them are the same for any number of networks, so neither a packet nor a
-//! new network costs more beside many.
+//! Represents networks as nftables set elements. The rules stay the same for any number of networks, so the
+//! cost per packet and per new network is constant.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -7,26 +7,26 @@ use std::net::IpAddr;
 use super::NetworkConfig;
 use super::expression::{Field, Prefix, interface};
 
-/// Sets of subnets have those of one length: a packet's address is cut to it and then looked up.
+/// An nftables set. Subnet sets are per prefix length: a packet's address is masked to that length and then looked up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Set {
     /// All bridges.
     Bridges,
-    /// Those of internal networks.
+    /// Bridges of internal networks.
     Internal,
-    /// The others.
+    /// Bridges of non-internal networks.
     Open,
-    /// Each bridge twice, for packets that stay on it.
+    /// `(bridge, bridge)` pairs, matching packets that stay on one bridge.
     SameBridge,
-    /// The bridges' own addresses of IPv6.
+    /// The bridges' IPv6 addresses.
     Gateways6,
-    /// Subnets whose containers are reached by their published ports only.
+    /// Subnets whose containers are reachable only through published ports.
     Hidden(Prefix),
-    /// Subnets whose packets go out with an address of the host.
+    /// Subnets whose outbound traffic is masqueraded.
     Masqueraded(Prefix),
-    /// Each subnet with its bridge.
+    /// `(subnet, bridge)` pairs.
     OnBridge(Prefix),
-    /// Each subnet twice, for packets that stay in it.
+    /// `(subnet, subnet)` pairs, matching packets that stay in one subnet.
     SameSubnet(Prefix),
 }
 
@@ -49,7 +49,7 @@ impl Set {
         }
     }
 
-    /// Fields that have the types of its keys' parts.
+    /// The fields that define the set's key type.
     pub(super) fn key(self) -> Vec<Field> {
         match self {
             Self::Bridges | Self::Internal | Self::Open => vec![Field::In],
@@ -62,7 +62,7 @@ impl Set {
     }
 }
 
-/// A network's own addresses, with the lengths of their prefixes.
+/// A network's gateway addresses and prefix lengths.
 fn addresses(network: &NetworkConfig) -> impl Iterator<Item = (IpAddr, Prefix)> {
     let four = (
         network.bridge.address.into(),
@@ -74,7 +74,7 @@ fn addresses(network: &NetworkConfig) -> impl Iterator<Item = (IpAddr, Prefix)> 
     std::iter::once(four).chain(six)
 }
 
-/// The lengths that the networks' subnets have.
+/// The distinct prefix lengths of the networks' subnets.
 pub(super) fn prefixes(networks: &[NetworkConfig]) -> BTreeSet<Prefix> {
     networks
         .iter()
@@ -83,7 +83,7 @@ pub(super) fn prefixes(networks: &[NetworkConfig]) -> BTreeSet<Prefix> {
         .collect()
 }
 
-/// The keys of each set that the rules for these networks look into; some have none.
+/// The keys of every set that these networks' rules use. Some sets may be empty.
 pub(super) fn elements(networks: &[NetworkConfig]) -> BTreeMap<Set, BTreeSet<Vec<u8>>> {
     let mut sets: BTreeMap<Set, BTreeSet<Vec<u8>>> = BTreeMap::new();
     let mut add = |set, parts: &[&[u8]], belongs: bool| {
@@ -99,8 +99,8 @@ pub(super) fn elements(networks: &[NetworkConfig]) -> BTreeMap<Set, BTreeSet<Vec
         add(Set::SameBridge, &[&bridge, &bridge], true);
         for (address, prefix) in addresses(network) {
             let subnet = prefix.network_address(address);
-            // Where containers go out with their own addresses, answers come to those, and the chain of forwarded packets tells
-            // them from the rest.
+            // Without masquerading, replies are addressed directly to containers, so filtering is left to the
+            // forward chain.
             add(Set::Hidden(prefix), &[&subnet], network.masquerade || internal);
             add(
                 Set::Masqueraded(prefix),

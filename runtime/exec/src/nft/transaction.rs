@@ -26,7 +26,7 @@ const GET_GENERATION: u16 = SUBSYSTEM | 16;
 const NLM_F_CREATE: u16 = 0x400;
 const NLM_F_APPEND: u16 = 0x800;
 
-/// The family of tables that see IPv4 and IPv6.
+/// The `inet` table family, which covers IPv4 and IPv6.
 const INET: u8 = 1;
 
 const TABLE_NAME: u16 = 1;
@@ -38,10 +38,10 @@ const ELEMENT_DATA: u16 = 2;
 const ELEMENTS: u16 = 3;
 const VALUE: u16 = 1;
 
-/// The comment that marks a table as one of ours: type 0, length, text.
+/// The comment that marks a table as Berth's, encoded as type 0, length, text.
 const OWNER_MARKER: &[u8] = b"\x00\x06berth\x00";
 
-/// Where and when a chain is called.
+/// A base chain's type, netfilter hook and priority.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Hook {
     /// `filter` or `nat`.
@@ -50,16 +50,16 @@ pub(super) struct Hook {
     pub(super) priority: i32,
 }
 
-/// A map that rules look into.
+/// An nftables map definition.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Map {
     pub(super) name: &'static str,
-    /// Tells the map from others of the same transaction.
+    /// Identifies the map within a transaction.
     pub(super) id: u32,
-    /// The types of the key's parts, six bits each, for those who list the table.
+    /// Type IDs of the key's fields, six bits each, used by `nft list`.
     pub(super) key_type: u32,
     pub(super) key_bytes: u32,
-    /// The types of the value's parts.
+    /// Type IDs of the value's fields.
     pub(super) data_type: u32,
     pub(super) data_bytes: u32,
 }
@@ -71,7 +71,7 @@ pub(super) struct Element {
     pub(super) data: Vec<u8>,
 }
 
-/// Messages that take effect together or not at all.
+/// An atomic batch of nftables messages.
 #[derive(Debug)]
 pub(super) struct Transaction {
     table: String,
@@ -86,7 +86,7 @@ impl Transaction {
         }
     }
 
-    /// Makes the table with our mark, unless it is there.
+    /// Creates the table with Berth's marker if it does not exist.
     pub(super) fn table(&mut self) {
         let message = Message::new(NEW_TABLE, NLM_F_CREATE)
             .fixed(&[INET, 0, 0, 0])
@@ -96,22 +96,22 @@ impl Transaction {
         self.messages.push(message);
     }
 
-    /// Makes a table as somebody else would.
+    /// Creates a table without Berth's marker.
     #[cfg(test)]
     pub(super) fn foreign_table(&mut self) {
         let message = self.message(NEW_TABLE, NLM_F_CREATE);
         self.messages.push(message);
     }
 
-    /// Removes the table with all that is in it.
+    /// Deletes the table and its contents.
     pub(super) fn delete_table(&mut self) {
         let message = self.message(DELETE_TABLE, 0);
         self.messages.push(message);
     }
 
-    /// Makes the map, unless it is there.
+    /// Creates the map if it does not exist.
     pub(super) fn map(&mut self, map: &Map) {
-        /// The set is a map.
+        /// The `NFT_SET_MAP` flag.
         const MAP: u32 = 8;
         let numbers = [
             (3, MAP),
@@ -128,11 +128,11 @@ impl Transaction {
         self.messages.push(message);
     }
 
-    /// Makes the set, or removes its elements.
+    /// Creates the set, or flushes it if it exists.
     pub(super) fn empty_set(&mut self, set: Set) {
-        /// Tells `nft` that the keys are in the host's order of bytes: type 0, length, number.
+        /// User data (type 0, length, value) that marks the keys as host byte order for `nft`.
         const HOST_ORDER: [&[u8]; 2] = [&[0, 4], &1_u32.to_ne_bytes()];
-        /// Above the ids of the maps.
+        /// Set IDs start above the map IDs.
         const FIRST_ID: u32 = 100;
         let (name, key) = (set.name(), set.key());
         let numbers = [
@@ -155,7 +155,7 @@ impl Transaction {
             .push(self.message(DELETE_ELEMENTS, 0).text(2, &name));
     }
 
-    /// Adds keys to a set; one that is there is left alone.
+    /// Adds keys to a set, ignoring those already present.
     pub(super) fn add_keys(&mut self, set: Set, keys: impl IntoIterator<Item = Vec<u8>>) {
         let keys: Vec<Vec<u8>> = keys.into_iter().collect();
         self.elements(NEW_ELEMENTS, NLM_F_CREATE, &set.name(), &keys, |one, key| {
@@ -163,7 +163,7 @@ impl Transaction {
         });
     }
 
-    /// Makes the chain, unless it is there, with exactly these rules.
+    /// Creates the chain if needed and replaces its rules.
     pub(super) fn chain(&mut self, name: &str, hook: Hook, rules: &[Vec<Expression>]) {
         let chain = self
             .message(NEW_CHAIN, NLM_F_CREATE)
@@ -190,7 +190,7 @@ impl Transaction {
         self.messages.push(message);
     }
 
-    /// Adds elements; one that is there with the same value is left alone, with another it fails.
+    /// Adds map elements. Fails if a key exists with a different value.
     pub(super) fn add(&mut self, map: &Map, elements: &[Element]) {
         self.elements(NEW_ELEMENTS, NLM_F_CREATE, map.name, elements, |one, element| {
             one.nested(ELEMENT_KEY, |key| key.attribute(VALUE, &element.key))
@@ -198,7 +198,7 @@ impl Transaction {
         });
     }
 
-    /// Removes elements, which must be there.
+    /// Removes map elements, which must exist.
     pub(super) fn remove(&mut self, map: &Map, elements: &[Element]) {
         self.elements(DELETE_ELEMENTS, 0, map.name, elements, |one, element| {
             one.nested(ELEMENT_KEY, |key| key.attribute(VALUE, &element.key))
@@ -213,7 +213,7 @@ impl Transaction {
         elements: &[E],
         put: impl Fn(Message, &E) -> Message,
     ) {
-        /// A list has to fit into an attribute of 64 KiB; an element takes some 60 bytes.
+        /// An element list must fit in a 64 KiB attribute; each element takes about 60 bytes.
         const LIST_LIMIT: usize = 256;
         for batch in elements.chunks(LIST_LIMIT) {
             let message = self.message(kind, flags).text(2, set).nested(ELEMENTS, |list| {
@@ -229,7 +229,7 @@ impl Transaction {
         message(kind, flags, &self.table)
     }
 
-    /// Sends it.
+    /// Sends the batch to the kernel.
     pub(super) fn commit(self, socket: &mut Socket) -> io::Result<()> {
         if self.messages.is_empty() {
             return Ok(());
@@ -248,14 +248,14 @@ pub(super) fn open() -> Result<Socket, NetworkError> {
     Socket::open(Family::Netfilter).map_err(NetworkError::kernel("talking to nftables"))
 }
 
-/// Whose a table is.
+/// The owner of an nftables table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum TableOwner {
     /// There is no such table.
     Missing,
-    /// It has our mark.
+    /// The table has Berth's marker.
     Ours,
-    /// It has not.
+    /// The table lacks Berth's marker.
     Foreign,
 }
 
@@ -276,7 +276,7 @@ pub(super) fn owner(socket: &mut Socket, table: &str) -> io::Result<TableOwner> 
     })
 }
 
-/// The names of all tables with our mark.
+/// The names of all tables with Berth's marker.
 pub(super) fn our_tables(socket: &mut Socket) -> io::Result<Vec<String>> {
     let replies = socket.dump(|| Message::new(GET_TABLE, 0).fixed(&[INET, 0, 0, 0]))?;
     Ok(replies
@@ -285,7 +285,7 @@ pub(super) fn our_tables(socket: &mut Socket) -> io::Result<Vec<String>> {
         .collect())
 }
 
-/// Whether there is the table of IPv4 that `iptables` has its filters in.
+/// Whether the iptables `filter` table exists for this address family.
 pub(super) fn has_filter(socket: &mut Socket, family: u8) -> io::Result<bool> {
     let table = Message::new(GET_TABLE, 0)
         .fixed(&[family, 0, 0, 0])
@@ -297,7 +297,7 @@ pub(super) fn has_filter(socket: &mut Socket, family: u8) -> io::Result<bool> {
     }
 }
 
-/// The rules of a table, which may be anybody's, as the kernel writes them. None without such a table.
+/// The raw netlink rules of any table, or `None` if it does not exist.
 pub(super) fn rules(socket: &mut Socket, table: &str) -> io::Result<Option<Vec<Vec<u8>>>> {
     match socket.get(message(GET_TABLE, 0, table)) {
         Ok(_) => {}
@@ -308,7 +308,7 @@ pub(super) fn rules(socket: &mut Socket, table: &str) -> io::Result<Option<Vec<V
     Ok(Some(rules.into_iter().map(|rule| rule.payload).collect()))
 }
 
-/// How many rules a table has; none when there is no table.
+/// Counts a table's rules; 0 if it does not exist.
 pub(super) fn count_rules(socket: &mut Socket, table: &str) -> io::Result<usize> {
     match socket.dump(|| message(GET_RULES, 0, table)) {
         Ok(rules) => Ok(rules.len()),
@@ -317,7 +317,7 @@ pub(super) fn count_rules(socket: &mut Socket, table: &str) -> io::Result<usize>
     }
 }
 
-/// A number that changes with every change of rules, whoever makes it.
+/// The ruleset generation ID, which changes with every nftables update by any program.
 pub(super) fn generation(socket: &mut Socket) -> io::Result<Option<u32>> {
     let replies = socket.get(Message::new(GET_GENERATION, 0).fixed(&[0; 4]))?;
     let number = replies
@@ -326,7 +326,7 @@ pub(super) fn generation(socket: &mut Socket) -> io::Result<Option<u32>> {
     Ok(number.and_then(|bytes| Some(u32::from_be_bytes(bytes.try_into().ok()?))))
 }
 
-/// The name of a table if it has our mark.
+/// The table's name, if it has Berth's marker.
 fn marked_name(payload: &[u8]) -> Option<String> {
     let parts = payload.get(4..)?;
     (attribute(parts, TABLE_USERDATA)? == OWNER_MARKER).then_some(())?;

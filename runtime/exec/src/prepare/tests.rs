@@ -1,4 +1,4 @@
-//! What is refused before anything happens.
+//! Tests for launch plan validation.
 
 use super::*;
 
@@ -16,7 +16,7 @@ fn plan(stage: Vec<StageStep>) -> Plan {
     }
 }
 
-/// The least that a container needs, with one more step before the command.
+/// A minimal container plan with one extra step before the exec.
 fn plan_with(step: StageStep) -> Plan {
     let exec = StageStep::Exec(Command {
         candidates: vec!["/bin/true".to_owned()],
@@ -171,14 +171,14 @@ fn user_namespace_plan_forks_at_most_once() {
     for (first, last, forks_again) in [
         (vec![users(None)], vec![], Some(true)),
         (vec![users(Some("a"))], vec![], Some(true)),
-        // Its processes are the host's.
+        // Uses the host's PID namespace.
         (vec![users(None), share(None)], vec![], Some(false)),
         (vec![users(Some("a")), share(Some("a"))], vec![fork()], Some(true)),
-        // Twice, too early, or not at all.
+        // Invalid: forks twice, too early, or not at all.
         (vec![users(None)], vec![fork()], None),
         (vec![users(Some("a")), fork(), share(Some("a"))], vec![], None),
         (vec![users(Some("a")), share(Some("a"))], vec![], None),
-        // With rights of the host that the container has not.
+        // Invalid: a step would run with host privileges that the container lacks.
         (vec![share(Some("a")), users(Some("a"))], vec![fork()], None),
         (vec![StageStep::Umask { mode: 0 }, users(None)], vec![], None),
     ] {

@@ -1,4 +1,4 @@
-//! Everything comes out as it went in, and nothing that comes in makes trouble.
+//! Round-trip, malformed input and wire compatibility tests for the keeper protocol.
 
 use proptest::prelude::*;
 
@@ -138,7 +138,7 @@ proptest! {
     }
 }
 
-/// An engine adopts the containers of a keeper that an earlier one has started: what they say to each other keeps its words.
+/// The wire format must stay stable, because an engine adopts keepers started by earlier releases.
 #[test]
 fn protocol_2_wire_format_is_stable() {
     let ended = ExitRecord {
@@ -194,7 +194,7 @@ fn protocol_2_wire_format_is_stable() {
     };
     let text = r#"{"number":1,"ask":{"Hello":{"version":2}}}"#;
     assert_eq!(String::from_utf8(encode(&request)).unwrap(), text);
-    // As an earlier daemon asks.
+    // A request from an older daemon.
     let text =
         r#"{"number":1,"ask":{"Attach":{"id":"a","stdin":true,"stdout":true,"stderr":true,"raw":false}}}"#;
     let request: Request = decode(text.as_bytes()).unwrap();

@@ -1,6 +1,7 @@
-//! Overlay on kernels before 6.5, which take all lower layers as one text, and before 6.15, which take no layers that are
-//! mounted nowhere. The calls that make a mount step by step cut a text at 255 bytes, so it is the older call, with a page for
-//! all options. It mounts on a path: a thread with mounts of its own does that, and gives out a copy that is mounted nowhere.
+//! Overlay fallback for kernels before 6.5, which take all lower layers as one string, and before 6.15, which
+//! reject detached layers. `fsconfig` limits strings to 255 bytes, so this uses `mount(2)`, which allows a
+//! page of options. That needs a mount point, so a thread with a private mount namespace mounts it and
+//! returns a detached clone.
 
 use std::fmt::Write as _;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
@@ -18,13 +19,14 @@ use super::{FULL_COPY_UP_OPTIONS, RootLayers};
 use crate::sys::{self, Namespaces};
 use crate::userns::UserRemap;
 
-/// The directory of a process's descriptors. Their numbers are the layers' names: short, and without a colon or a comma.
+/// Layers are named by descriptor number relative to this directory, which keeps the names short and free of
+/// colons and commas.
 const PROC_FD_DIR: &str = "/proc/self/fd";
 
-/// What the kernel takes of options; it ignores the rest without a word.
+/// The kernel silently truncates mount options beyond this size.
 const MAX_OPTIONS_BYTES: usize = 4096;
 
-/// With `users`, lower layers are shown with their ids.
+/// Mounts the overlay with `mount(2)`. With `users`, the lower layers are ID-mapped.
 pub(crate) fn mount_by_options(layers: &RootLayers, users: Option<&UserRemap>) -> Result<OwnedFd, Errno> {
     thread::scope(|scope| scope.spawn(|| mount_in_private_namespace(layers, users)).join())
         .unwrap_or(Err(Errno::IO))
@@ -45,7 +47,7 @@ fn mount_in_private_namespace(layers: &RootLayers, users: Option<&UserRemap>) ->
     if options.len() >= MAX_OPTIONS_BYTES {
         return Err(Errno::TOOBIG);
     }
-    // The thread's own, as its mounts are.
+    // After `unshare`, the working directory is private to this thread.
     rustix::process::chdir(PROC_FD_DIR)?;
     let options = std::ffi::CString::new(options).map_err(|_| Errno::INVAL)?;
     mount(
@@ -59,7 +61,7 @@ fn mount_in_private_namespace(layers: &RootLayers, users: Option<&UserRemap>) ->
     open_tree(CWD, &layers.upper, flags)
 }
 
-/// For this thread's mounts alone.
+/// Mounts an ID-mapped copy over the layer, in this thread's mount namespace only.
 fn idmap_layer(layer: &Path, users: &UserRemap) -> Result<(), Errno> {
     let idmapped = users.idmapped_mount(layer)?;
     let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
@@ -86,7 +88,7 @@ fn options(layers: &RootLayers, lower: &[OwnedFd], upper: &OwnedFd, work: &Owned
         text.push_str(",volatile");
     }
     if let Some(label) = &layers.label {
-        // In quotes: it may have commas.
+        // Quote the label, because it may contain commas.
         let _ = write!(text, ",context=\"{label}\"");
     }
     text
@@ -100,7 +102,7 @@ mod tests {
     use super::super::Root;
     use super::*;
 
-    /// As many layers as an image may have.
+    /// The maximum number of layers in an image.
     const LAYERS: usize = 127;
 
     #[test]

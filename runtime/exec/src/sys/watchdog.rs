@@ -1,7 +1,7 @@
 //! A process that kills a container when the keeper dies, since nothing enforces the container's deadline then.
 //!
-//! A parent-death signal would need no process, but the kernel clears it when the container changes its user, as the entry points
-//! of databases do.
+//! A parent-death signal would avoid the extra process, but the kernel clears it when the container changes
+//! user, as database entrypoints do.
 
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
@@ -17,11 +17,11 @@ use super::{check, close_from, dup_to, exit_now, signal_process, static_fd};
 pub(crate) struct Watchdog(OwnedFd);
 
 impl Watchdog {
-    /// Only the keeper calls this: it has one thread, and its standard streams are open.
+    /// Spawns the watchdog. Only for the keeper, which is single-threaded and has its standard streams open.
     pub(crate) fn spawn(container: BorrowedFd<'_>) -> Result<Self, Errno> {
         let (reader, writer) = pipe_with(PipeFlags::CLOEXEC)?;
         let Some(child) = fork()? else {
-            // A second fork, so that the keeper need not wait for the watchdog's end.
+            // Double-fork, so that the keeper need not reap the watchdog.
             match fork() {
                 Ok(None) => exit_now(watch(reader.as_fd(), container).map_or(1, |()| 0)),
                 forked => exit_now(i32::from(forked.is_err())),
@@ -32,14 +32,14 @@ impl Watchdog {
         has_forked.then_some(Self(writer)).ok_or(Errno::AGAIN)
     }
 
-    /// Ends the watchdog, and lets the container run.
+    /// Stops the watchdog without killing the container.
     pub(crate) fn disarm(self) {
-        // It has ended already if the container has.
+        // The watchdog has already exited if the container has.
         let _ = rustix::io::write(&self.0, &[0]);
     }
 }
 
-/// None in the child.
+/// Forks; returns `None` in the child.
 fn fork() -> Result<Option<Pid>, Errno> {
     // SAFETY: the caller has one thread, and the child only makes system calls.
     let pid = unsafe { libc::fork() };
@@ -50,7 +50,7 @@ fn watch(pipe: BorrowedFd<'_>, container: BorrowedFd<'_>) -> Result<(), Errno> {
     dup_to(pipe, 0)?;
     dup_to(container, 1)?;
     close_from(2)?;
-    // `pkill berth` and a signal to the keeper's group spare it.
+    // Change session and name, so that `pkill berth` and signals to the keeper's process group miss the watchdog.
     rustix::process::setsid()?;
     rustix::thread::set_name(c"fence")?;
     let (pipe, container) = (static_fd(0), static_fd(1));

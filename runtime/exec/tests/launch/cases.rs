@@ -1,4 +1,4 @@
-//! What must hold.
+//! The launcher's integration test cases.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -26,18 +26,24 @@ pub(crate) const ALL: [(&str, Case); 32] = [
     ("container_has_own_namespaces", container_has_own_namespaces),
     ("kernel_paths_are_masked", kernel_paths_are_masked),
     ("no_host_fds_are_inherited", no_host_fds_are_inherited),
-    ("rights", credentials_and_capabilities),
+    ("credentials_and_capabilities", credentials_and_capabilities),
     ("system_call_filter", system_call_filter),
-    ("second_version_of_cgroups", cgroup_v2),
+    ("cgroup_v2", cgroup_v2),
     ("binds", binds),
-    ("settings_are_the_kernels", sysctl_bypasses_mount_over_proc_sys),
-    ("accounts_stay_inside", account_files_cannot_escape_root),
+    (
+        "sysctl_bypasses_mount_over_proc_sys",
+        sysctl_bypasses_mount_over_proc_sys,
+    ),
+    (
+        "account_files_cannot_escape_root",
+        account_files_cannot_escape_root,
+    ),
     (
         "missing_or_non_executable_command_fails",
         missing_or_non_executable_command_fails,
     ),
     (
-        "a_failing_step_is_named_and_nothing_stays",
+        "failed_step_is_reported_and_rolled_back",
         failed_step_is_reported_and_rolled_back,
     ),
     ("input_once", input_once),
@@ -71,13 +77,16 @@ pub(crate) const ALL: [(&str, Case); 32] = [
     ),
     ("out_of_memory", out_of_memory),
     ("terminals", exec_processes::terminals),
-    ("processes_are_added", exec_processes::exec_runs_inside_container),
+    (
+        "exec_runs_inside_container",
+        exec_processes::exec_runs_inside_container,
+    ),
     (
         "every_exec_gets_a_response",
         exec_processes::every_exec_gets_a_response,
     ),
     (
-        "added_processes_end_with_their_container",
+        "exec_dies_with_its_container",
         exec_processes::exec_dies_with_its_container,
     ),
 ];
@@ -88,7 +97,7 @@ fn output_reaches_the_log(world: &LaunchFixture) {
     assert_eq!(log, "hi\n");
     let (_, log) = world.run("both", &["sh", "-c", "echo out; echo err >&2; printf end"]);
     assert_eq!(log.len(), "out\nerr\nend".len());
-    // More than a pipe holds, and said just before the end.
+    // More output than a pipe holds, written just before exit.
     let (_, log) = world.run(
         "much",
         &[
@@ -109,7 +118,7 @@ fn exits(world: &LaunchFixture) {
     let plan = world.plan("sleeper", &["sleep", "100"]);
     let started = world.start(&plan).unwrap();
     assert!(started.pid > 1);
-    // The first process of a namespace ignores signals that it does not handle.
+    // PID 1 ignores signals for which it has no handler.
     world.with(|launcher| launcher.signal("sleeper", 15)).unwrap();
     world.with(|launcher| launcher.signal("sleeper", 9)).unwrap();
     let exit = world.exit_of("sleeper");
@@ -178,7 +187,7 @@ fn kernel_paths_are_masked(world: &LaunchFixture) {
 
 fn no_host_fds_are_inherited(world: &LaunchFixture) {
     let (_, log) = world.run("fds", &["sh", "-c", "for f in /proc/self/fd/*; do echo $f $(readlink $f); done; ls /proc/1/fd; cat /proc/1/status | grep -E 'SigIgn|SigBlk'"]);
-    // Standard streams, and what the shell opens by itself.
+    // Only the standard streams and the shell's own descriptors may be open.
     for line in log.lines().filter(|line| line.starts_with("/proc")) {
         let what = line.split(' ').nth(1).unwrap_or_default();
         assert!(
@@ -241,7 +250,7 @@ fn system_call_filter(world: &LaunchFixture) {
         println!("skipped: the filter of system_call_filter is for x86_64");
         return;
     }
-    // Load the number; `mkdir` gets EPERM, everything else is allowed.
+    // Load the syscall number; `mkdir` gets `EPERM`, everything else is allowed.
     let instruction = |code: u64, jt: u64, jf: u64, k: u64| code | jt << 16 | jf << 24 | k << 32;
     let program = vec![
         instruction(0x20, 0, 0, 0),
@@ -262,17 +271,17 @@ fn system_call_filter(world: &LaunchFixture) {
     );
 }
 
-/// Where version 2 is mounted, here or beside version 1.
+/// The cgroup v2 mount point, on a unified or hybrid host.
 fn unified() -> Option<std::path::PathBuf> {
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
     let line = mounts.lines().find(|line| line.contains(" - cgroup2 "))?;
     line.split(' ').nth(4).map(Into::into)
 }
 
-/// Birth into a directory, a device program, and the end by `cgroup.kill`.
+/// Covers `CLONE_INTO_CGROUP`, the BPF device filter and `cgroup.kill`.
 fn cgroup_v2(world: &LaunchFixture) {
     let Some(unified) = unified() else {
-        println!("skipped: second_version_of_cgroups needs cgroup2 to be mounted");
+        println!("skipped: cgroup_v2 needs cgroup2 to be mounted");
         return;
     };
     let own = unified.join(format!("{}-two", world.tag));
@@ -301,7 +310,7 @@ fn cgroup_v2(world: &LaunchFixture) {
         }],
     });
     plan.born_in = Some(own.clone());
-    // Nodes are made before the command runs, by a process of the same cgroup: that has to be allowed as well.
+    // The stage creates device nodes from inside the cgroup, so `mknod` must be allowed too.
     let nodes = |step: &StageStep| matches!(step, StageStep::MakeNode(_));
     let HostStep::DeviceRules { rules, .. } = plan.host.last_mut().unwrap() else {
         panic!("the last step");
@@ -316,7 +325,7 @@ fn cgroup_v2(world: &LaunchFixture) {
         mknod: true,
     });
     world.start(&plan).unwrap();
-    wait_for("the container's words", || world.log("two").contains("0::/\n"));
+    wait_for("the container's output", || world.log("two").contains("0::/\n"));
     let log = world.log("two");
     assert!(
         log.contains("/dev/zero: Operation not permitted")
@@ -325,7 +334,7 @@ fn cgroup_v2(world: &LaunchFixture) {
     );
     assert!(!log.contains("/dev/null"), "{log}");
     let list = fs::read_to_string(own.join("cgroup.procs")).unwrap();
-    assert!(list.lines().count() > 0, "it was born there");
+    assert!(list.lines().count() > 0, "the process started in the cgroup");
     world.with(|launcher| launcher.cleanup(&plan)).unwrap();
     assert!(!own.exists());
     assert_eq!(world.exit_of("two").code, 137);
@@ -375,7 +384,7 @@ fn binds(world: &LaunchFixture) {
     assert!(!source.join("new").exists());
 }
 
-/// A setting is the kernel's, whatever hides it in the container.
+/// A sysctl reaches the kernel even if a volume is mounted over `/proc/sys`.
 fn sysctl_bypasses_mount_over_proc_sys(world: &LaunchFixture) {
     let volume = world.directory.join("settings");
     fs::create_dir_all(volume.join("net/ipv4")).unwrap();
@@ -393,7 +402,7 @@ fn sysctl_bypasses_mount_over_proc_sys(world: &LaunchFixture) {
     let started = world.start(&plan).unwrap();
     let seen = thread::spawn(move || {
         let network = fs::File::open(format!("/proc/{}/ns/net", started.pid)).unwrap();
-        // Only this thread moves.
+        // `setns` affects only this thread.
         nix::sched::setns(network, nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
         fs::read_to_string("/proc/sys/net/ipv4/ip_default_ttl").unwrap()
     });
@@ -487,7 +496,7 @@ fn failed_step_is_reported_and_rolled_back(world: &LaunchFixture) {
         error.to_string(),
         "hide ../up: the path is not absolute and clean"
     );
-    // No kernel has this profile, and one without AppArmor has none.
+    // This profile is not loaded, so the step fails with or without AppArmor.
     let error = fail(|plan| {
         let index = plan.stage.len() - 5;
         let profile = "no-such-profile".to_owned();
@@ -496,9 +505,9 @@ fn failed_step_is_reported_and_rolled_back(world: &LaunchFixture) {
     assert!(matches!(error, LaunchError::Stage { .. }), "{error:?}");
     assert_eq!(
         error.to_string(),
-        "take the AppArmor profile \"no-such-profile\", which has to be loaded"
+        "apply the AppArmor profile \"no-such-profile\", which has to be loaded"
     );
-    // A sysctl cannot lead to another file.
+    // A sysctl name cannot escape `/proc/sys`.
     let error = fail(|plan| {
         let index = plan.stage.len() - 5;
         plan.stage.insert(
@@ -569,7 +578,7 @@ fn input_stays_open(world: &LaunchFixture) {
     assert_eq!(frame(&mut first), Some((1, "a\n".to_owned())));
     drop(first);
     let mut second = world.attach("open", true);
-    // Longer than a client that goes away may be taken for one that has ended the input.
+    // Wait past the half-close grace period, to show that the disconnect did not close stdin.
     thread::sleep(Duration::from_millis(300));
     second.write_all(b"b\n").unwrap();
     assert_eq!(frame(&mut second), Some((1, "b\n".to_owned())));
@@ -584,7 +593,7 @@ fn slow_reader(world: &LaunchFixture) {
     let plan = world.plan("flood", &["sh", "-c", script]);
     world.start(&plan).unwrap();
     let mut client = world.attach("flood", false);
-    // The flood waits for its reader; others do not.
+    // The flooding container is blocked by its reader; other containers are not.
     assert_eq!(world.run("other", &["echo", "quick"]).1, "quick\n");
     let mut got = 0;
     while let Some((_, content)) = frame(&mut client) {
@@ -596,7 +605,7 @@ fn slow_reader(world: &LaunchFixture) {
     assert_eq!(world.log("flood").len(), 33 * 100_000);
 }
 
-/// So many lines of noise.
+/// Number of lines that the noisy script prints.
 const NOISE_LINES: usize = 40_000;
 
 fn noise(then: &str) -> String {
@@ -605,10 +614,10 @@ fn noise(then: &str) -> String {
     )
 }
 
-/// Waits until a container that has more to say waits for its reader. Returns how much it has said.
+/// Waits until backpressure blocks the container's output. Returns the bytes logged so far.
 fn wait_until_blocked(world: &LaunchFixture, id: &str) -> usize {
     let mut logged = 0;
-    wait_for("the output to stand still", || {
+    wait_for("the output to stall", || {
         let before = logged;
         thread::sleep(Duration::from_millis(300));
         logged = world.log(id).len();
@@ -623,7 +632,7 @@ fn reader_that_pauses(world: &LaunchFixture) {
     world.start(&plan).unwrap();
     let client = world.attach("held", false);
     wait_until_blocked(world, "held");
-    // It goes on when there is nobody to wait for.
+    // Output resumes when the slow client disconnects.
     drop(client);
     wait_for("the rest of the output", || {
         world.log("held").len() == 33 * NOISE_LINES
@@ -631,9 +640,9 @@ fn reader_that_pauses(world: &LaunchFixture) {
     world.with(|launcher| launcher.signal("held", 9)).unwrap();
     world.exit_of("held");
     world.finish(&plan);
-    // Neither the end of a process nor that it is forgotten takes anything from its reader.
+    // The client still gets all output after the process has exited and been forgotten.
     let plan = world.plan("killed", &["sh", "-c", &noise("true")]);
-    // Attached before the start, it hears the first line, too.
+    // Attach before the start, to receive the first line too.
     let mut client = world.attach("killed", false);
     world.start(&plan).unwrap();
     wait_until_blocked(world, "killed");
@@ -642,7 +651,7 @@ fn reader_that_pauses(world: &LaunchFixture) {
     let logged = world.log("killed").len();
     world.finish(&plan);
     world.with(|launcher| launcher.forget("killed")).unwrap();
-    // The next process of that name does not wait for it.
+    // The old client does not block a new process with the same ID.
     world.start(&plan).unwrap();
     assert_eq!(world.exit_of("killed").code, 0);
     let mut got = 0;
@@ -699,7 +708,7 @@ fn keeper_outlives(world: &LaunchFixture) {
     world.finish(&ends);
     world.with(|launcher| launcher.signal("runs", 9)).unwrap();
     assert_eq!(world.exit_of("runs").code, 137);
-    // Not confirmed: the next daemon is told again.
+    // The exit was not acknowledged with `forget`, so the next daemon receives it again.
     world.crash();
     let adopted = world.open();
     assert!(adopted.len() == 1 && adopted[0].exit.as_ref().unwrap().code == 137);
@@ -724,10 +733,10 @@ fn keeper_dies(world: &LaunchFixture) {
     assert_eq!(fs::read(format!("/proc/{parent}/environ")).unwrap(), b"");
     let pid = nix::unistd::Pid::from_raw(parent.parse().unwrap());
     nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL).unwrap();
-    // Nobody has seen its end; it is ended for certain before its record goes.
+    // The exit status is unknown. Cleanup kills the container before its record is dropped.
     assert_eq!(world.exit_of("orphan").code, 255);
     world.finish(&plan);
-    // Whoever has inherited it may leave it unreaped for a while.
+    // The orphan's new parent may not have reaped it yet.
     let status = fs::read_to_string(format!("/proc/{}/status", started.pid)).unwrap_or_default();
     assert!(status.is_empty() || status.contains("State:\tZ"), "{status}");
     assert_eq!(world.run("next", &["echo", "on"]).1, "on\n");
@@ -788,19 +797,19 @@ fn published_port(world: &LaunchFixture) {
         stream.read_to_string(&mut text).ok()?;
         Some(text)
     };
-    wait_for("an answer", || fetch().as_deref() == Some("served\n"));
+    wait_for("a response", || fetch().as_deref() == Some("served\n"));
     let mut second = world.plan("second", &["true"]);
     world.connect(&mut second, 4, Some((port, 80)));
     let error = world.start(&second).unwrap_err();
     let cause = std::error::Error::source(&error).unwrap().to_string();
     assert!(cause.ends_with("failed: port is already allocated"), "{cause}");
-    // It goes on to answer after its daemon has come back.
+    // The published port still works after a daemon restart.
     world.crash();
     assert_eq!(world.open().len(), 1);
     world.with(|launcher| launcher.restore_ports(&plan)).unwrap();
     TcpListener::bind(("0.0.0.0", port)).unwrap_err();
-    wait_for("an answer", || fetch().as_deref() == Some("served\n"));
-    // Without being asked to end before.
+    wait_for("a response", || fetch().as_deref() == Some("served\n"));
+    // Clean up without stopping the container first.
     world.finish(&plan);
     assert_eq!(world.exit_of("web").code, 137);
     assert!(TcpStream::connect(("127.0.0.1", port)).is_err());
@@ -820,7 +829,7 @@ fn out_of_memory(world: &LaunchFixture) {
     plan.host.insert(index, limit);
     let (exit, _) = world.run_plan(&plan);
     assert_eq!((exit.code, exit.signal, exit.oom_killed), (137, Some(9), true));
-    // One that dies otherwise is not said to have died of this.
+    // A plain `SIGKILL` is not reported as an OOM kill.
     let plan = world.plan("killed", &["sh", "-c", "kill -9 $$; sleep 100"]);
     world.start(&plan).unwrap();
     world.with(|launcher| launcher.signal("killed", 9)).unwrap();

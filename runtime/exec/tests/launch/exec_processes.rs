@@ -1,4 +1,4 @@
-//! Terminals, and processes that are added to containers.
+//! Tests for terminals and for exec in running containers.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -12,7 +12,7 @@ use berth_plan::{
 
 use crate::fixture::{CAPABILITIES, LaunchFixture, TIMEOUT, exec, wait_for};
 
-/// Reads until the text is there.
+/// Reads until the output contains `wanted`.
 fn read_until(client: &mut UnixStream, wanted: &str) -> String {
     let mut text = String::new();
     let mut buffer = [0; 1024];
@@ -37,7 +37,7 @@ fn attach_raw(world: &LaunchFixture, id: &str) -> UnixStream {
     socket
 }
 
-/// Gives a plan a devpts and a terminal.
+/// Adds a devpts mount and a terminal to a plan.
 fn with_terminal(mut plan: Plan) -> Plan {
     let position = |wanted: fn(&StageStep) -> bool| plan.stage.iter().position(wanted);
     let pivot = position(|step| *step == StageStep::PivotRoot).unwrap();
@@ -69,7 +69,7 @@ fn terminal(console: bool) -> StageStep {
     }
 }
 
-/// A process in the container `inside`.
+/// An exec plan for the container `inside`.
 pub(crate) fn exec_plan(world: &LaunchFixture, id: &str, inside: &str, command: &[&str]) -> Plan {
     let tasks = |mount: &std::path::Path| mount.join(&world.tag).join(inside).join("tasks");
     let joins = world
@@ -188,11 +188,11 @@ pub(crate) fn exec_runs_inside_container(world: &LaunchFixture) {
     world.finish(&plan);
 }
 
-/// Threads that add processes at the same time, and how often each does so.
+/// The number of concurrent exec threads, and of execs per thread.
 const EXEC_THREADS: usize = 8;
 const EXECS_PER_THREAD: usize = 40;
 
-/// A process that ends at once may end before the one that it took over from does: that must not hide what it said.
+/// A short-lived exec may exit before its intermediate process does; its report must not be lost.
 pub(crate) fn every_exec_gets_a_response(world: &LaunchFixture) {
     let plan = world.plan("base", &["sleep", "1000"]);
     world.start(&plan).unwrap();
@@ -224,9 +224,9 @@ pub(crate) fn every_exec_gets_a_response(world: &LaunchFixture) {
             for _ in 0..EXEC_THREADS * EXECS_PER_THREAD {
                 let response = outcomes.recv_timeout(TIMEOUT);
                 let Ok((fails, outcome)) = response else {
-                    // A thread that waits for ever could not be joined.
+                    // Unblock the waiting threads, so that they can be joined.
                     launcher.shutdown(false).unwrap();
-                    panic!("an addition was not answered");
+                    panic!("an exec got no response");
                 };
                 assert_eq!(outcome.is_err(), fails, "{outcome:?}");
             }
@@ -247,7 +247,7 @@ pub(crate) fn exec_dies_with_its_container(world: &LaunchFixture) {
     world.start(&plan).unwrap();
     let more = exec_plan(world, "more", "base", &["sleep", "100"]);
     let started = world.with(|launcher| launcher.exec(&more)).unwrap();
-    // The next daemon is told where it belongs.
+    // A restarted daemon learns which container the exec belongs to.
     world.crash();
     let adopted = world.open();
     let found = adopted.iter().find(|one| one.id == "more").expect("known");
@@ -256,7 +256,7 @@ pub(crate) fn exec_dies_with_its_container(world: &LaunchFixture) {
         (started.pid, Some("base"))
     );
     world.with(|launcher| launcher.signal("base", 9)).unwrap();
-    // A container ends when everything in it has.
+    // A container's exit is reported after that of its exec processes.
     assert_eq!(world.exit_of("more").code, 137);
     assert_eq!(world.exit_of("base").code, 137);
     world.with(|launcher| launcher.forget("more")).unwrap();
@@ -266,7 +266,7 @@ pub(crate) fn exec_dies_with_its_container(world: &LaunchFixture) {
     });
 }
 
-/// How long it takes until a process that is added runs, and until its end is known.
+/// Measures the time until an exec is running, and until its exit is reported.
 pub(crate) fn measure(world: &LaunchFixture, rounds: u8) -> Vec<(Duration, Duration)> {
     let plan = world.plan("base", &["sleep", "100"]);
     world.start(&plan).unwrap();

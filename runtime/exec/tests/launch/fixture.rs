@@ -1,4 +1,4 @@
-//! One engine's place on the host, and plans for it.
+//! Test fixture: a launcher with its host resources, and plan builders.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -19,17 +19,17 @@ use berth_plan::{
     MountFlags, MountOption, NewMount, Node, PLAN_VERSION, Plan, Protocol, StageStep, Stdin,
 };
 
-/// Longer than anything here takes.
+/// Timeout for every wait in these tests.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
 const APPLETS: [&str; 13] = [
     "sh", "mkdir", "cat", "echo", "sleep", "true", "nc", "ping", "hostname", "ls", "id", "grep", "readlink",
 ];
 
-/// Docker's.
+/// Docker's default capability set.
 pub(crate) const CAPABILITIES: u64 = 0xa804_25fb;
 
-/// An address of a /24 of 10.224.0.0/13 that is this process's own: another run's, or what is left of one, is elsewhere.
+/// An address in a /24 of 10.224.0.0/13 chosen by PID, to avoid other test runs and their leftovers.
 pub(crate) fn address(last: u8) -> Ipv4Addr {
     let slot = std::process::id().wrapping_mul(131) % 2048;
     let [_, _, high, low] = slot.to_be_bytes();
@@ -42,20 +42,20 @@ pub(crate) struct LaunchFixture {
     launcher: Mutex<Option<Launcher>>,
     reports: Mutex<Receiver<KeeperEvent>>,
     cleanups: Mutex<Vec<Plan>>,
-    /// Where the controllers are.
+    /// The mount point of each cgroup hierarchy.
     pub(crate) trees: Vec<(String, PathBuf)>,
 }
 
-/// Waits for a condition, and says which one when it does not come.
+/// Polls a condition, and panics with its description on timeout.
 pub(crate) fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + TIMEOUT;
     while !condition() {
-        assert!(Instant::now() < deadline, "waited in vain for {what}");
+        assert!(Instant::now() < deadline, "timed out waiting for {what}");
         thread::sleep(Duration::from_millis(5));
     }
 }
 
-/// Everything on the host that containers of this process could leave: mounts, cgroups, interfaces, published ports.
+/// Lists the host resources that this process's containers could leak: mounts, cgroups, interfaces and published ports.
 pub(crate) fn leftovers() -> BTreeSet<String> {
     let tag = tag();
     let mut found = BTreeSet::new();
@@ -78,7 +78,7 @@ pub(crate) fn leftovers() -> BTreeSet<String> {
     found
 }
 
-/// Tells what is ours from what tests next to this one make.
+/// A name prefix that distinguishes this process's resources from those of concurrent tests.
 fn tag() -> String {
     format!("bx{}", std::process::id())
 }
@@ -114,7 +114,7 @@ impl LaunchFixture {
         }
     }
 
-    /// The first launcher. What it has made goes with [`LaunchFixture::tear_down`], also when it fails.
+    /// Opens the first launcher. [`LaunchFixture::tear_down`] cleans up even if this fails.
     pub(crate) fn set_up(&self) {
         assert!(self.open().is_empty(), "a new keeper has no containers");
     }
@@ -134,7 +134,7 @@ impl LaunchFixture {
         }
     }
 
-    /// Opens a launcher, in place of the one before.
+    /// Opens a launcher, replacing the previous one.
     pub(crate) fn open(&self) -> Vec<AdoptedContainer> {
         let (sender, receiver) = channel();
         let on_report = move |report| drop(sender.send(report));
@@ -159,7 +159,7 @@ impl LaunchFixture {
         act(self.lock_launcher().as_ref().unwrap())
     }
 
-    /// Removes everything, also after a failure.
+    /// Removes all host resources, even after a failure.
     pub(crate) fn tear_down(&self) {
         if self.lock_launcher().is_none() {
             self.open();
@@ -199,7 +199,7 @@ impl LaunchFixture {
         self.with(|launcher| launcher.start(plan, root, None))
     }
 
-    /// The end of a container, reported.
+    /// Waits for the next exit event, which must be for this container.
     pub(crate) fn exit_of(&self, wanted: &str) -> Exit {
         let (id, exit) = self.next_exit();
         assert_eq!(id, wanted);
@@ -212,7 +212,7 @@ impl LaunchFixture {
         (id, exit)
     }
 
-    /// Undoes a container that has ended.
+    /// Cleans up and forgets a container.
     pub(crate) fn finish(&self, plan: &Plan) {
         self.with(|launcher| {
             launcher.cleanup(plan).unwrap();
@@ -221,7 +221,7 @@ impl LaunchFixture {
         });
     }
 
-    /// Runs a container to its end; its exit and what it has said.
+    /// Runs a container to completion; returns its exit status and output.
     pub(crate) fn run(&self, id: &str, command: &[&str]) -> (Exit, String) {
         self.run_plan(&self.plan(id, command))
     }
@@ -233,7 +233,7 @@ impl LaunchFixture {
         (exit, self.log(&plan.id))
     }
 
-    /// All output in the log, after a look at its form.
+    /// Returns the container's logged output, after checking the record format.
     pub(crate) fn log(&self, id: &str) -> String {
         let text = fs::read_to_string(self.directory.join(format!("{id}.log"))).unwrap();
         let log = |line: &str| {
@@ -258,7 +258,7 @@ impl LaunchFixture {
         socket
     }
 
-    /// A plan as a plain container has it, without a network.
+    /// A plan for an ordinary container with only a loopback interface.
     pub(crate) fn plan(&self, id: &str, command: &[&str]) -> Plan {
         Plan {
             version: PLAN_VERSION,
@@ -275,7 +275,7 @@ impl LaunchFixture {
         }
     }
 
-    /// The engine's directory for a controller.
+    /// The engine's cgroup directory for a controller.
     pub(crate) fn tree(&self, controller: &str) -> Option<PathBuf> {
         let found = self
             .trees
@@ -370,7 +370,7 @@ impl LaunchFixture {
         steps
     }
 
-    /// Gives a plan an address on the bridge, and a published port.
+    /// Adds a bridge endpoint and, optionally, a published port to a plan.
     pub(crate) fn connect(&self, plan: &mut Plan, last: u8, publish: Option<(u16, u16)>) -> Ipv4Addr {
         let address = address(last);
         let [a, b, c, d] = address.octets();
@@ -500,6 +500,6 @@ fn build_image(image: &Path) {
         symlink("busybox", image.join("bin").join(applet)).unwrap();
     }
     fs::write(image.join("etc/passwd"), "root:x:0:0::/:/bin/sh\n").unwrap();
-    // Leads nowhere inside of the container, and must not lead to the host's.
+    // Dangling inside the container; it must not resolve to the host's file.
     symlink("../../../etc/hostname", image.join("etc/group")).unwrap();
 }

@@ -1,5 +1,5 @@
-//! Containers on a real host, from hand-made plans. The test has its own `main` because the keeper is made from this
-//! very executable.
+//! Runs containers on a real host from hand-written plans. Has a custom `main`, because this executable also
+//! serves as the keeper.
 #![allow(
     clippy::print_stdout,
     clippy::print_stderr,
@@ -41,12 +41,12 @@ fn main() -> ExitCode {
         })
     });
     let mut arguments = Arguments::from_args();
-    // The cases of one process share the names of their bridge and cgroup.
+    // Run serially: cases in one process share the bridge and cgroup names.
     arguments.test_threads = Some(1);
     libtest_mimic::run(&arguments, trials.into()).exit_code()
 }
 
-/// Runs a case, and cleans up also when it fails.
+/// Runs a case and cleans up, even if it fails.
 fn run(case: fn(&LaunchFixture)) {
     assert!(
         nix::unistd::geteuid().is_root() && Path::new(BUSYBOX).exists(),

@@ -1,4 +1,4 @@
-//! What somebody takes away from running containers comes back.
+//! Tests recovery after the keeper's socket, a bridge or the nftables table is deleted while containers run.
 
 use std::fs;
 use std::io::Read;
@@ -61,7 +61,7 @@ pub(crate) fn deleted_network_is_restored(world: &LaunchFixture) {
     }
     let (one, port) = &plans[0];
     world.start(one).unwrap();
-    wait_for("an answer", || responds(*port));
+    wait_for("a response", || responds(*port));
     assert!(
         !world.with(|launcher| launcher.repair_networks()),
         "nothing is missing"
@@ -80,16 +80,19 @@ pub(crate) fn deleted_network_is_restored(world: &LaunchFixture) {
         }
         assert!(!responds(*port), "{lost:?}");
         assert!(world.with(|launcher| launcher.repair_networks()), "{lost:?}");
-        wait_for("an answer", || responds(*port));
-        assert!(!world.with(|launcher| launcher.repair_networks()), "all is there");
+        wait_for("a response", || responds(*port));
+        assert!(
+            !world.with(|launcher| launcher.repair_networks()),
+            "nothing is left to repair"
+        );
     }
-    // Nobody has looked yet: the next one that starts brings it back.
+    // Without an explicit repair, the next container start restores the network.
     run_command("nft", &table);
     run_command("ip", &bridge);
     let (two, other) = &plans[1];
     world.start(two).unwrap();
-    wait_for("both answers", || responds(*port) && responds(*other));
-    // What has gone by itself stays away.
+    wait_for("both responses", || responds(*port) && responds(*other));
+    // The port of a removed container is not restored.
     world.finish(two);
     assert_eq!(world.exit_of("two").code, 137);
     run_command("nft", &table);

@@ -14,7 +14,7 @@ pub(crate) fn measure() {
     world.set_up();
     let (started, ended): (Vec<_>, Vec<_>) =
         crate::exec_processes::measure(&world, ROUNDS).into_iter().unzip();
-    println!("added: start {:?}, end {:?}", median(&started), median(&ended));
+    println!("exec: start {:?}, end {:?}", median(&started), median(&ended));
     world.tear_down();
     for network in [false, true] {
         let world = LaunchFixture::new();
@@ -68,7 +68,7 @@ pub(crate) fn measure() {
     }
 }
 
-/// The part of the network alone, of another container like this one.
+/// Times network setup alone, using a copy of the plan's endpoint.
 fn time_network(plan: &Plan) -> Duration {
     let endpoint = plan.host.iter().find_map(|step| {
         if let HostStep::Network { endpoint } = step {

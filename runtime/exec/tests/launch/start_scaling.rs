@@ -1,4 +1,5 @@
-//! What keeps a start as fast beside many containers as beside none: the gate, and a fork without the others' descriptors.
+//! Tests the mechanisms that keep start time independent of the container count: parallel network setup, and
+//! forking without other containers' descriptors.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -8,7 +9,7 @@ use berth_plan::{HostStep, StageStep};
 
 use crate::fixture::{LaunchFixture, leftovers, wait_for};
 
-/// As soon after its birth as it can, a process looks for its interface.
+/// The process uses its network interface as early as possible.
 pub(crate) fn a_stage_waits_for_its_interface(world: &LaunchFixture) {
     for last in 2..12 {
         let command = ["cat", "/proc/sys/net/ipv4/conf/eth0/arp_ignore"];
@@ -23,7 +24,7 @@ pub(crate) fn a_stage_waits_for_its_interface(world: &LaunchFixture) {
     }
 }
 
-/// The kernel refuses the very last step, the default route, when the keeper has the plan already.
+/// The last network step, the default route, fails after the plan was sent to the keeper.
 pub(crate) fn no_command_runs_without_its_network(world: &LaunchFixture) {
     world.run("before", &["true"]);
     let before = leftovers();
@@ -50,7 +51,7 @@ pub(crate) fn no_command_runs_without_its_network(world: &LaunchFixture) {
     });
 }
 
-/// A table of descriptors keeps its size, so it tells how many were copied.
+/// A descriptor table never shrinks, so `FDSize` shows how many descriptors were copied.
 pub(crate) fn fork_does_not_copy_other_containers_fds(world: &LaunchFixture) {
     let plans: Vec<_> = (0..20)
         .map(|number| world.plan(&format!("other{number}"), &["sleep", "100"]))

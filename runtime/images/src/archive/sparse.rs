@@ -1,23 +1,23 @@
-//! Files with holes: where in the file the bytes of the archive belong. GNU tar has written that in four ways; the one that
-//! ended in 2004 is refused.
+//! Sparse files: maps archived data to file offsets. GNU tar has four sparse formats; the one retired in 2004
+//! is rejected.
 
 use std::io::Read;
 
 use super::{Archive, BAD_RECORD, BLOCK, Records, decimal, unsigned};
 use crate::error::ArchiveError;
 
-/// The most parts of a file.
+/// Maximum data segments in a sparse file.
 const PART_LIMIT: usize = 100_000;
 
-/// An offset and a length, as the old headers have them.
+/// Size of an offset and length pair in the old GNU sparse header.
 const PART_BYTES: usize = 24;
 
 const BAD_SPARSE_MAP: ArchiveError = ArchiveError::Header("a sparse file whose parts do not fit");
 
-/// A file that is longer than its content.
+/// The layout of a sparse file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Sparse {
-    /// Where each part of the content begins, and its length.
+    /// The file offset and length of each data segment.
     pub(crate) parts: Vec<(u64, u64)>,
     /// The length of the whole file.
     pub(crate) length: u64,
@@ -34,7 +34,7 @@ impl Sparse {
         Ok(())
     }
 
-    /// The parts follow one another, and are all of the content.
+    /// Checks that the segments are ordered, do not overlap and add up to the content size.
     pub(super) fn checked(self, content: u64) -> Result<Self, ArchiveError> {
         let mut end = 0_u64;
         let mut sum = 0_u64;
@@ -50,13 +50,13 @@ impl Sparse {
     }
 }
 
-/// What extension records say of a file with holes.
+/// Sparse file information from PAX records.
 #[derive(Debug)]
 pub(super) enum PaxSparse {
     NotSparse,
-    /// The parts themselves.
+    /// The records contain the sparse map.
     Parts(Sparse),
-    /// The length of the file; the parts stand in front of the content.
+    /// The records give only the file size; the sparse map precedes the content.
     InContent(u64),
 }
 
@@ -67,7 +67,7 @@ fn record<'a>(records: &'a Records, name: &str) -> Option<&'a Vec<u8>> {
         .map(|(_, value)| value)
 }
 
-/// The name of a file with holes, which replaces the one that old readers see.
+/// The real name of a sparse file, which replaces the placeholder that older readers see.
 pub(super) fn name(records: &Records) -> Option<&Vec<u8>> {
     record(records, "GNU.sparse.name")
 }
@@ -100,7 +100,7 @@ pub(super) fn from_pax_records(records: &Records) -> Result<PaxSparse, ArchiveEr
 }
 
 impl<R: Read> Archive<R> {
-    /// Reads the parts in front of the content: numbers in lines, filled up to a block.
+    /// Reads the sparse map that precedes the content: one decimal number per line, padded to a block.
     pub(super) fn parts_in_content(&mut self, length: u64) -> Result<Sparse, ArchiveError> {
         let mut sparse = Sparse {
             length,
@@ -135,7 +135,7 @@ impl<R: Read> Archive<R> {
         }
     }
 
-    /// Reads the parts of an old header, which may go on in blocks of their own.
+    /// Reads the sparse map from an old GNU header and its continuation blocks.
     pub(super) fn parts_in_headers(&mut self, header: &[u8; BLOCK]) -> Result<Sparse, ArchiveError> {
         let mut sparse = Sparse {
             length: unsigned(&header[483..495])?,

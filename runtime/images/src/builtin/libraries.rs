@@ -1,4 +1,4 @@
-//! Which shared libraries an executable needs: the loader that it names, and what is mapped into this process.
+//! Finds an executable's shared libraries from its ELF interpreter and this process's memory mappings.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -8,28 +8,29 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-/// Directories where every loader looks; below others it has to be told.
+/// Directories that the dynamic loader searches by default; others need `LD_LIBRARY_PATH`.
 const DEFAULT_LIBRARY_DIRS: [&str; 4] = ["/lib", "/lib64", "/usr/lib", "/usr/lib64"];
 
-/// The longest path of a loader that is believed.
+/// Maximum length of the ELF interpreter path.
 const LOADER_LIMIT: u64 = 4096;
 
-/// The program headers are at the beginning of the file; a real executable has some fifteen.
+/// Maximum ELF program headers; a real executable has about fifteen.
 const HEADER_LIMIT: u16 = 64;
 
 const PT_INTERP: u32 = 3;
 
-/// Libraries by their place in the container.
+/// Shared libraries, keyed by their path in the container.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Libraries {
-    /// Place inside, and the file to copy.
+    /// Maps a container path to the host file to copy.
     pub(super) files: BTreeMap<PathBuf, PathBuf>,
-    /// Place inside, and what it points at: other names of the files.
+    /// Maps a symlink's container path to its target library.
     pub(super) links: BTreeMap<PathBuf, PathBuf>,
 }
 
 impl Libraries {
-    /// Finds what `executable` needs, which is the running program or one linked like it. A static one needs nothing.
+    /// Finds the libraries of `executable`, which must be linked like the running program. A static
+    /// executable has none.
     pub(super) fn find(executable: &Path) -> io::Result<Self> {
         let mut found = Self::default();
         let Some(loader) = loader(executable)? else {
@@ -47,7 +48,7 @@ impl Libraries {
         Ok(found)
     }
 
-    /// A library is looked up by the name that programs know, often a symlink beside it.
+    /// Adds the symlinks next to a library that point to it, since programs load it by its soname.
     fn add_symlinks(&mut self, library: &Path) -> io::Result<()> {
         let (Some(directory), Some(name)) = (library.parent(), library.file_name()) else {
             return Ok(());
@@ -66,7 +67,7 @@ impl Libraries {
         Ok(())
     }
 
-    /// Directories that the loader has to be told about.
+    /// The `LD_LIBRARY_PATH` value, if any library is outside the default directories.
     pub(super) fn search_path(&self) -> Option<String> {
         let is_standard = |path: &Path| {
             DEFAULT_LIBRARY_DIRS
@@ -85,18 +86,18 @@ impl Libraries {
     }
 }
 
-/// What is in front of `.so`.
+/// The part of a file name before `.so`.
 fn stem(name: &OsStr) -> Option<Vec<u8>> {
     let name = name.as_bytes();
     let end = name.windows(3).position(|part| part == b".so")?;
     Some(name[..end].to_vec())
 }
 
-/// The shared libraries in a list of mappings.
+/// The shared libraries listed in `/proc/self/maps`.
 fn mapped(maps: &str) -> Vec<PathBuf> {
     let mut found: Vec<PathBuf> = maps
         .lines()
-        // The path is the sixth column; what is not a file has none or one in brackets.
+        // The path is the sixth column. Anonymous mappings have none, or a name in brackets.
         .filter_map(|line| line.find('/').map(|at| &line[at..]))
         .filter(|path| path.rsplit('/').next().is_some_and(|name| name.contains(".so")))
         .map(PathBuf::from)
@@ -106,7 +107,7 @@ fn mapped(maps: &str) -> Vec<PathBuf> {
     found
 }
 
-/// The loader that the executable names; `None` for a static one.
+/// The executable's ELF interpreter; `None` if it is statically linked.
 pub(super) fn loader(executable: &Path) -> io::Result<Option<PathBuf>> {
     let invalid = |what| io::Error::new(io::ErrorKind::InvalidData, what);
     let file = File::open(executable)?;
@@ -115,7 +116,7 @@ pub(super) fn loader(executable: &Path) -> io::Result<Option<PathBuf>> {
     if !header.starts_with(b"\x7fELF") {
         return Err(invalid("not an executable in ELF format"));
     }
-    // 64 bits, and the byte order of this machine, as everything that can run here.
+    // Only 64-bit ELF in native byte order can run here.
     if header[4] != 2 {
         return Err(invalid("not an executable for 64 bits"));
     }

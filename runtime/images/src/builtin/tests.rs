@@ -1,4 +1,4 @@
-//! The built-in image, made from the test's own executable, and run in a root that has nothing else.
+//! Tests that build the built-in image from the test executable and run it in an otherwise empty root.
 
 use std::fs;
 use std::path::Path;
@@ -48,7 +48,7 @@ fn built_lazily_once_per_executable() {
         .map(|image| image.id)
         .collect();
     assert_eq!(outdated, [first.id]);
-    // Who removes it does without it until the next start.
+    // Once removed, the image is not rebuilt until the store is reopened.
     store
         .remove(NAME, RemoveImageOptions::default(), |_| None)
         .unwrap();

@@ -1,13 +1,13 @@
-//! Splitting the arguments of an instruction into words: quotes, backslashes and variables.
+//! Shell-style lexer for instruction arguments: quotes, escapes and variable expansion.
 
 use crate::patterns::name_matches;
 
-/// What texts are read with.
+/// The variables and escape character used for expansion.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ExpansionScope<'a> {
-    /// `NAME=VALUE`; the first of a name counts.
+    /// `NAME=VALUE` entries; the first match wins.
     pub(crate) variables: &'a [String],
-    /// What takes the meaning from the next letter.
+    /// The escape character.
     pub(crate) escape: char,
 }
 
@@ -18,19 +18,19 @@ impl<'a> ExpansionScope<'a> {
     }
 }
 
-/// A word, with the place of its first `=` outside of quotes.
+/// A token and the offset of its first unquoted `=`.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ShellToken {
     pub(crate) text: String,
     pub(crate) equals_offset: Option<usize>,
 }
 
-/// Splits at blanks. `$NAME` and `${NAME}` stand for their values, or for nothing.
+/// Splits at whitespace and expands `$NAME` and `${NAME}`. Unset variables expand to an empty string.
 pub(crate) fn split(text: &str, scope: ExpansionScope<'_>) -> Result<Vec<ShellToken>, &'static str> {
     tokenize(text, scope, char::is_whitespace)
 }
 
-/// The same for a text whose blanks belong to it.
+/// Removes quotes and expands variables without splitting at whitespace.
 pub(crate) fn single_token(text: &str, scope: ExpansionScope<'_>) -> Result<String, &'static str> {
     let mut tokens = tokenize(text, scope, |_| false)?;
     Ok(tokens.pop().map(|word| word.text).unwrap_or_default())
@@ -61,10 +61,10 @@ fn tokenize(
                 Some(next @ ('"' | '$')) => token.text.push(next),
                 Some(next) if next == escape => token.text.push(next),
                 Some(next) => token.text.extend([escape, next]),
-                None => return Err("a backslash at the end"),
+                None => return Err("trailing backslash"),
             },
             (escape, None) if escape == scope.escape => {
-                token.text.push(rest.next().ok_or("a backslash at the end")?)
+                token.text.push(rest.next().ok_or("trailing backslash")?)
             }
             ('$', None | Some('"')) => token
                 .text
@@ -83,10 +83,10 @@ fn tokenize(
     Ok(tokens)
 }
 
-/// Names of one letter that only a shell gives a value.
+/// The shell's special parameters, such as `$@` and `$?`.
 const SHELL_SPECIAL_PARAMS: [char; 7] = ['@', '*', '#', '?', '-', '$', '!'];
 
-/// Where a name ends that a text begins with.
+/// Returns the length of the variable name at the start of `text`.
 fn name_end(text: &str) -> usize {
     if text.starts_with(SHELL_SPECIAL_PARAMS) {
         return 1;
@@ -96,10 +96,10 @@ fn name_end(text: &str) -> usize {
     text.find(|ch| !is_part(ch)).unwrap_or(text.len())
 }
 
-/// How a text inside of `${}` is read: as the one around it.
+/// Expands text nested in `${}`, by the same rules as the enclosing text.
 type ExpandFn = fn(&str, ExpansionScope<'_>) -> Result<String, &'static str>;
 
-/// The value of the variable whose name comes next.
+/// Consumes the variable reference after a `$` and returns its value.
 fn expand_variable(
     rest: &mut std::str::Chars<'_>,
     scope: ExpansionScope<'_>,
@@ -124,7 +124,7 @@ fn expand_variable(
     apply_modifier(scope.value(name), operator, scope, expand_nested)
 }
 
-/// Where the brace ends that was opened before this text.
+/// Finds the `}` that matches an already consumed `{`.
 fn find_closing_brace(text: &str, escape: char) -> Option<usize> {
     let mut depth = 0;
     let mut chars = text.char_indices();
@@ -140,7 +140,7 @@ fn find_closing_brace(text: &str, escape: char) -> Option<usize> {
     None
 }
 
-/// `${NAME:-word}` and what else shells have behind a name.
+/// Applies a shell parameter expansion operator, such as `${NAME:-default}`.
 fn apply_modifier(
     value: Option<&str>,
     operator: &str,
@@ -149,7 +149,7 @@ fn apply_modifier(
 ) -> Result<String, &'static str> {
     let value_or_empty = || value.unwrap_or_default().to_owned();
     let non_empty = value.filter(|value| !value.is_empty());
-    // With a colon an empty value is as good as none.
+    // With a colon, an empty value is treated as unset.
     let (value_or_none, plain) = match operator.strip_prefix(':') {
         Some(plain) => (non_empty, plain),
         None => (value, operator),
@@ -183,7 +183,7 @@ fn apply_modifier(
     }
 }
 
-/// Splits at the first slash that has no backslash before it.
+/// Splits at the first unescaped slash.
 fn split_at_slash(text: &str) -> Option<(&str, &str)> {
     let mut chars = text.char_indices();
     while let Some((at, ch)) = chars.next() {
@@ -196,7 +196,7 @@ fn split_at_slash(text: &str) -> Option<(&str, &str)> {
     None
 }
 
-/// A pattern in which brackets are letters: only `*` and `?` have a meaning there.
+/// Escapes brackets in a glob pattern, so that only `*` and `?` are wildcards.
 fn escape_brackets(pattern: &str) -> String {
     let mut output = String::new();
     let mut chars = pattern.chars();
@@ -212,7 +212,7 @@ fn escape_brackets(pattern: &str) -> String {
     output
 }
 
-/// A here-document with its variables in place. Quotes are letters there, and a backslash goes before whatever it stands.
+/// Expands variables in a heredoc. Quotes are literal, and a backslash escapes any character.
 pub(crate) fn expand_heredoc(text: &str, scope: ExpansionScope<'_>) -> Result<String, &'static str> {
     let mut output = String::new();
     let mut rest = text.chars();
@@ -226,7 +226,7 @@ pub(crate) fn expand_heredoc(text: &str, scope: ExpansionScope<'_>) -> Result<St
     Ok(output)
 }
 
-/// A text with its variables in place, as inside of double quotes.
+/// Expands variables as a shell does inside double quotes.
 pub(crate) fn expand(text: &str, scope: ExpansionScope<'_>) -> Result<String, &'static str> {
     let mut output = String::new();
     let mut rest = text.chars();
@@ -245,14 +245,14 @@ pub(crate) fn expand(text: &str, scope: ExpansionScope<'_>) -> Result<String, &'
     Ok(output)
 }
 
-/// Leaves out what a pattern matches at the beginning of a text, or else at its end.
+/// Strips the prefix (if `at_front`) or suffix that matches a glob pattern.
 fn strip_pattern<'a>(text: &'a str, pattern: &str, at_front: bool, longest: bool) -> &'a str {
     let mut ends: Vec<usize> = text
         .char_indices()
         .map(|(at, _)| at)
         .chain([text.len()])
         .collect();
-    // The shortest match comes first in one direction, the longest in the other.
+    // Order the cut points so that the requested match (shortest or longest) is found first.
     if at_front == longest {
         ends.reverse();
     }
@@ -267,7 +267,7 @@ fn strip_pattern<'a>(text: &'a str, pattern: &str, at_front: bool, longest: bool
     }
 }
 
-/// Puts a word in place of the longest match, or of all.
+/// Replaces the first greedy match of a glob pattern, or all matches.
 fn replace_pattern(text: &str, pattern: &str, new: &str, all: bool) -> String {
     let mut output = String::new();
     let mut rest = text;

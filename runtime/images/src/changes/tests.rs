@@ -1,4 +1,4 @@
-//! Changes as lines of text, and the configuration they make.
+//! Tests for applying Dockerfile instructions to an image configuration.
 
 use berth_wire::docker::ImageConfig;
 

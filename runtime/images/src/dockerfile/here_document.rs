@@ -1,40 +1,40 @@
-//! Texts of several lines inside an instruction: `<<NAME`, up to a line with only that name.
+//! Dockerfile heredocs: from `<<NAME` up to a line that contains only `NAME`.
 
 use std::fmt;
 
 use super::lines::Lines;
 
-/// Here-documents of one instruction; nobody writes more.
+/// Maximum heredocs per instruction; far above real usage.
 const MAX_HEREDOCS: usize = 100;
 
-/// A text of several lines.
+/// A parsed heredoc.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HereDocument {
-    /// What ends it, and what the file is called that it becomes.
+    /// The delimiter, also used as the name of the resulting file.
     pub name: String,
-    /// The text, its last line ended.
+    /// The body, including the final newline.
     pub content: String,
-    /// Variables in it stand for their values: its name has no quotes.
+    /// Whether variables are expanded, which is the case if the delimiter is unquoted.
     pub expand: bool,
-    /// Tabs at the beginning of its lines were left out.
+    /// Whether leading tabs were stripped (`<<-`).
     pub strips_tabs: bool,
 }
 
 impl fmt::Display for HereDocument {
-    /// As it follows the line of its instruction.
+    /// Formats the body and delimiter as they appear after the instruction line.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "\n{}{}", self.content, self.name)
     }
 }
 
-/// What stands for one in the line of the instruction.
+/// A `<<NAME` marker in an instruction line.
 struct HeredocMarker {
     name: String,
     expand: bool,
     strips_tabs: bool,
 }
 
-/// Takes the texts that a line speaks of from the lines behind it.
+/// Consumes the bodies of the heredocs that `line` opens.
 pub(super) fn read_heredocs(
     line: &str,
     lines: &mut Lines<'_>,
@@ -78,7 +78,7 @@ fn read_heredoc(marker: HeredocMarker, lines: &mut Lines<'_>) -> Result<HereDocu
     })
 }
 
-/// Words of the form `<<NAME`, `<<-NAME` or `3<<"NAME"`, outside of quotes. `<<<` is something else.
+/// Finds unquoted `<<NAME`, `<<-NAME` and `3<<"NAME"` markers. Here-strings (`<<<`) are ignored.
 fn find_markers(line: &str, escape: char) -> Vec<HeredocMarker> {
     let mut markers = Vec::new();
     let mut quote = None;
@@ -93,7 +93,7 @@ fn find_markers(line: &str, escape: char) -> Vec<HeredocMarker> {
                 if run == 2 {
                     markers.extend(parse_marker(&line[at + 2..]));
                 }
-                // The rest of them means nothing.
+                // Skip the remaining `<` characters.
                 for _ in 1..run {
                     chars.next();
                 }
@@ -118,7 +118,7 @@ fn parse_marker(text: &str) -> Option<HeredocMarker> {
     })
 }
 
-/// The word that a text begins with, as a shell has it, and whether it has no quotes.
+/// Parses the leading shell token as a heredoc delimiter. Also returns whether it was unquoted.
 fn delimiter(text: &str) -> Option<(String, bool)> {
     let (mut word, mut quote, mut is_unquoted) = (String::new(), None, true);
     let mut chars = text.chars();

@@ -1,14 +1,14 @@
-//! Lines of a Dockerfile: those that are continued become one, comments and empty ones go.
+//! Dockerfile line reader: joins continuation lines and drops comments and blank lines.
 
 use super::DockerfileError;
 
-/// What the first lines say about the rest.
+/// Dockerfile parser directives.
 pub(super) struct Directives {
     pub(super) syntax: Option<String>,
     pub(super) escape: char,
 }
 
-/// Comments of the form `# name=value` in front of everything else.
+/// Parses the `# name=value` directives at the top of the file.
 pub(super) fn parse_directives(text: &str) -> Result<Directives, DockerfileError> {
     let mut parsed = Directives {
         syntax: None,
@@ -52,10 +52,10 @@ pub(super) fn parse_directives(text: &str) -> Result<Directives, DockerfileError
     Ok(parsed)
 }
 
-/// The lines that are still to be read.
+/// A cursor over the remaining lines.
 pub(super) struct Lines<'a> {
     rest: std::str::Lines<'a>,
-    /// How many have been.
+    /// Number of lines read so far.
     line_number: usize,
     escape: char,
 }
@@ -69,18 +69,18 @@ impl<'a> Lines<'a> {
         }
     }
 
-    /// The next line as it stands.
+    /// Returns the next line unmodified.
     pub(super) fn next_raw_line(&mut self) -> Option<&'a str> {
         self.line_number += 1;
         self.rest.next()
     }
 
-    /// The next instruction in one line, with the number of its first one.
+    /// Returns the next instruction with continuations joined, and its starting line number.
     pub(super) fn next_logical_line(&mut self) -> Option<(usize, String)> {
         let (mut logical_line, mut first) = (String::new(), 0);
         while let Some(line) = self.next_raw_line() {
             let trimmed = line.trim_start();
-            // Both are also left out in the middle of an instruction.
+            // Blank lines and comments are skipped even inside a multi-line instruction.
             if trimmed.is_empty() || trimmed.starts_with('#') {
                 continue;
             }
@@ -102,7 +102,8 @@ impl<'a> Lines<'a> {
         (!logical_line.is_empty()).then(|| (first, logical_line.to_owned()))
     }
 
-    /// A line without what says that it goes on; none when it ends here. Two such letters are one that is meant.
+    /// Strips the line continuation character, or returns `None` if there is none. A doubled escape character
+    /// is a literal.
     fn strip_continuation<'b>(&self, line: &'b str) -> Option<&'b str> {
         let before = line.trim_end_matches([' ', '\t']).strip_suffix(self.escape)?;
         (!before.ends_with(self.escape)).then_some(before)

@@ -1,8 +1,8 @@
-//! Dockerfiles as people write them.
+//! Dockerfile parser tests.
 
 use super::*;
 
-/// Each instruction as `line KEYWORD [flags] arguments {documents}`.
+/// Formats each instruction as `line KEYWORD [flags] arguments {heredocs}`.
 fn parse_and_format(text: &str) -> Vec<String> {
     let parsed = Dockerfile::parse(text).unwrap_or_else(|error| panic!("{text:?}: {error}"));
     let instructions = parsed.instructions.iter().map(|instruction| {

@@ -1,4 +1,4 @@
-//! What is packed comes out again, also by another program's reader.
+//! Round-trip tests for the tar writer, including with an independent reader.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};

@@ -1,5 +1,5 @@
-//! Archives that docker wrote before 1.10: a folder for each layer, which says what the image was up to there, and
-//! `repositories` with the names. There is no configuration of the whole, so one is made here.
+//! The archive format of Docker before 1.10: one directory per layer with its metadata, and a `repositories`
+//! file with the names. It has no image config, so one is synthesized.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -14,18 +14,18 @@ use crate::digest;
 use crate::error::{ArchiveError, ImageError};
 use crate::reference::Reference;
 
-/// Ids by name and tag.
+/// The file that maps names and tags to layer IDs.
 const REPOSITORIES_FILE: &str = "repositories";
 
-/// What was known of the image up to a layer.
+/// Path suffix of a layer's metadata file.
 const METADATA_SUFFIX: &str = "/json";
 
-/// What a layer's document says of the layer, and not of the image.
+/// Metadata fields that describe the layer rather than the image.
 const LAYER_ONLY_FIELDS: [&str; 6] = ["Size", "id", "layer_id", "parent", "parent_id", "throwaway"];
 
 type MetadataByLayer = BTreeMap<String, Map<String, Value>>;
 
-/// All images that have a name, and those that no other one is made of; none if it is no such archive.
+/// Lists all images that are tagged or have no children. Empty if the archive is not in the legacy format.
 pub(super) fn list_images(members: &ExtractedArchive) -> Result<Vec<ArchivedImage>, ImageError> {
     let parse_error = |name: &str, error: serde_json::Error| {
         ImageError::InvalidImage(format!("{name} cannot be read ({error})"))
@@ -65,7 +65,7 @@ fn parent(document: &Map<String, Value>) -> Option<&str> {
     parent.filter(|parent| !parent.is_empty())
 }
 
-/// The image whose topmost layer has this id.
+/// Assembles the image whose top layer has the given ID.
 fn assemble_image(
     members: &ExtractedArchive,
     metadata: &MetadataByLayer,
@@ -79,7 +79,7 @@ fn assemble_image(
         let document = document.ok_or_else(|| {
             ImageError::InvalidImage(format!("{id}{METADATA_SUFFIX} is missing in the archive"))
         })?;
-        // More of them are refused, and some would lead in a circle.
+        // Enforce the layer limit, which also stops parent cycles.
         if layers.len() > MAX_LAYERS {
             return Err(ImageError::InvalidImage(format!(
                 "it has more than {MAX_LAYERS} layers"
@@ -114,7 +114,7 @@ fn assemble_image(
     })
 }
 
-/// A layer by its content; such archives do not say it.
+/// Computes a layer's diff ID, which legacy archives do not record.
 fn compute_diff_id(members: &ExtractedArchive, layer: &str) -> Result<String, ImageError> {
     let failed = || ImageError::io(format!("reading {layer}"));
     let file = File::open(members.path(layer)?).map_err(failed())?;
@@ -124,7 +124,7 @@ fn compute_diff_id(members: &ExtractedArchive, layer: &str) -> Result<String, Im
     Ok(hashed.finish())
 }
 
-/// How a layer came about, as later versions of docker say it.
+/// Converts legacy layer metadata to a history entry in the current format.
 fn history_entry(document: &Map<String, Value>) -> Value {
     let text = |name: &str| document.get(name).and_then(Value::as_str);
     let args = document

@@ -1,4 +1,4 @@
-//! Images go out and come in again, here and elsewhere, and stay what they are.
+//! Round-trip tests for image save and load.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -22,7 +22,7 @@ fn save(store: &ImageStore, references: &[&str]) -> Vec<u8> {
     archive
 }
 
-/// The files of an archive by their names.
+/// Returns an archive's files by name.
 fn archive_files(archive: &[u8]) -> BTreeMap<String, Vec<u8>> {
     let mut archive = tar::Archive::new(archive);
     let entries = archive.entries().unwrap().map(|entry| {
@@ -34,7 +34,7 @@ fn archive_files(archive: &[u8]) -> BTreeMap<String, Vec<u8>> {
     entries.collect()
 }
 
-/// An archive as old versions of docker write it: plain layers, one of them behind a link.
+/// Builds a pre-OCI `docker save` archive with uncompressed layers.
 fn docker_save_archive(layers: &[Vec<u8>], name: &str) -> Vec<u8> {
     let config = serde_json::to_vec(&json!({
         "architecture": "amd64", "os": "linux", "config": null, "created": null,
@@ -96,7 +96,7 @@ fn save_and_load_round_trip() {
     let saved = save(&store, &["base", "localhost:5000/app:latest"]);
     assert!(
         saved == save(&store, &["base", "localhost:5000/app:latest"]),
-        "the same bytes each time"
+        "save must be deterministic"
     );
     let found = archive_files(&saved);
     let listed: Value = serde_json::from_slice(&found["manifest.json"]).unwrap();
@@ -113,13 +113,13 @@ fn save_and_load_round_trip() {
     let loaded = other
         .load(saved.as_slice(), |layer| reported.push(layer.diff_id.to_owned()))
         .unwrap();
-    assert_eq!(reported.len(), 2, "each layer is taken once");
+    assert_eq!(reported.len(), 2, "each layer is loaded once");
     assert_eq!(loaded.len(), 2);
     assert_eq!(other.resolve("localhost:5000/app").unwrap(), committed);
     assert_eq!(other.resolve("base:1").unwrap(), base);
     assert!(
         save(&other, &["base:1", "localhost:5000/app"]) == saved,
-        "what was loaded is saved as it came"
+        "saving loaded images must reproduce the archive"
     );
     let lower = other
         .container_layers("localhost:5000/app", &target_dir.path().join("container"))
@@ -127,8 +127,8 @@ fn save_and_load_round_trip() {
         .lower;
     assert_eq!(fs::read_to_string(lower[1].join("new")).unwrap(), "two");
     assert_eq!(lower[1].join("gone").symlink_metadata().unwrap().rdev(), 0);
-    // A second time nothing has to be taken.
-    let again = other.load(saved.as_slice(), |layer| panic!("{layer:?} is there"));
+    // Loading the archive again unpacks no layers.
+    let again = other.load(saved.as_slice(), |layer| panic!("{layer:?} already exists"));
     assert_eq!(again.unwrap().len(), 2);
     assert_eq!(fs::read_dir(target_dir.path().join("tmp")).unwrap().count(), 0);
 }
@@ -141,18 +141,21 @@ fn local_layers_are_compressed_only_for_push() {
     let archive = RawTarBuilder::default().file("a/file", &text).finish();
     let image = store.import(archive.as_slice(), Some("app"), &[], "").unwrap();
     let saved = save(&store, &["app"]);
-    // Under its own digest, as it is.
+    // The layer is saved uncompressed, under its diff ID.
     assert!(archive_files(&saved)[&blob_name(&image.layers[0])].len() > text.len());
     let other = ImageStore::open(target_dir.path()).unwrap();
     other.load(saved.as_slice(), |_| ()).unwrap();
     for temp_dir in [&source_dir, &target_dir] {
         let layer = temp_dir.path().join("layers").join(hex(&image.layers[0]));
-        assert!(!layer.join("archive").exists(), "it can be made at any time");
+        assert!(
+            !layer.join("archive").exists(),
+            "a reproducible archive must not be stored"
+        );
     }
     let pushed = store.prepare_push("app").unwrap();
     assert!(pushed.layers[0].archive.size < 10_000);
     assert_eq!(pushed.manifest, other.prepare_push("app").unwrap().manifest);
-    // From now on there is an archive, and nothing has to be read for it.
+    // After the push, save reuses the compressed archive instead of reading the layer's files.
     assert!(save(&store, &["app"]).len() < 20_000);
 }
 
@@ -191,7 +194,8 @@ fn implicit_directories_keep_lower_layer_metadata() {
     assert_eq!(history[0].0.created_by, "/bin/sh -c #(nop) ADD x");
 }
 
-/// As BuildKit writes it for two lines that make the same: overlayfs refuses a directory that it is given twice.
+/// BuildKit repeats a layer when two instructions give identical output, but overlayfs rejects duplicate
+/// lower directories.
 #[test]
 fn duplicate_layer_is_mounted_at_its_topmost_position() {
     let (source_dir, target_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
@@ -213,12 +217,12 @@ fn duplicate_layer_is_mounted_at_its_topmost_position() {
     other.load(saved.as_slice(), |_| ()).unwrap();
     for (store, temp_dir) in [(&store, &source_dir), (&other, &target_dir)] {
         let image = store.resolve("app").unwrap();
-        assert_eq!(image.layers.len(), 4, "the image stays what it is");
+        assert_eq!(image.layers.len(), 4, "the image must keep all its layers");
         assert_eq!(image.layers[1], image.layers[3]);
         let directory = temp_dir.path().join("container");
         let lower = store.container_layers("app", &directory).unwrap().lower;
         assert_eq!(lower.iter().collect::<BTreeSet<_>>().len(), lower.len());
-        assert_eq!(lower.len(), 4, "with the one of all containers");
+        assert_eq!(lower.len(), 4, "including the init layer");
         assert_eq!(fs::read_to_string(lower[1].join("etc/word")).unwrap(), "twice");
         let exists = |path: &str| crate::merged::find(&lower, Path::new(path)).is_some();
         assert!(exists("etc/word") && exists("kept") && !exists("etc/gone"));
@@ -232,7 +236,7 @@ fn invalid_archive_leaves_no_files_behind() {
     let layer = RawTarBuilder::default().file("f", "x").finish();
     let whole = docker_save_archive(std::slice::from_ref(&layer), "app");
     let other = docker_save_archive(&[RawTarBuilder::default().file("f", "y").finish()], "app");
-    // The configuration of one with the layer of the other.
+    // Combine one image's config with the other image's layer.
     let mut mixed = tar::Builder::new(Vec::new());
     for (name, bytes) in archive_files(&whole) {
         let bytes = if name == "config.json" {
@@ -247,7 +251,7 @@ fn invalid_archive_leaves_no_files_behind() {
     let hostile = RawTarBuilder::default().file("../../f", "x").finish();
     let cases = [
         (whole[..whole.len() / 3].to_vec(), "ends within"),
-        (mixed.into_inner().unwrap(), "came instead of"),
+        (mixed.into_inner().unwrap(), "digest mismatch"),
         (layer, "berth import"),
         (docker_save_archive(&[hostile], "app"), "leads out of the layer"),
         (docker_save_archive(&[], "App"), "must be lowercase"),
@@ -274,7 +278,7 @@ fn aborted_pull_keeps_downloads_for_reuse() {
         .remove("config.json")
         .unwrap();
     let expected = store.start_ingest(config, None).unwrap();
-    // The first has come, the second has not.
+    // Only the first layer has been downloaded.
     let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     packed.write_all(&layers[0]).unwrap();
     let packed = packed.finish().unwrap();
@@ -286,7 +290,7 @@ fn aborted_pull_keeps_downloads_for_reuse() {
     let file = File::open(&partial).unwrap();
     store.ingest_layer(layer, file, &partial).unwrap();
     assert!(!partial.exists() && !store.needs_layer(layer));
-    // Somebody else still pulls the same.
+    // Another pull of the same image is still running.
     store.abort_pull();
     assert!(!store.needs_layer(layer));
     let layer = layer.clone();
@@ -327,7 +331,7 @@ fn entry_names_cannot_escape_the_archive() {
     assert!(Path::new("/etc/passwd").exists());
 }
 
-/// An archive as docker wrote them before 1.10. Each layer is given its id, its parent and its archive.
+/// Builds an archive in the format of Docker before 1.10. Each layer is `(id, parent, tar)`.
 fn legacy_archive(layers: &[(&str, &str, Vec<u8>)], names: Option<&Value>) -> Vec<u8> {
     let mut archive = tar::Builder::new(Vec::new());
     let mut add = |path: &str, bytes: &[u8]| {
@@ -386,7 +390,7 @@ fn loads_legacy_docker_archives() {
     let steps: Vec<&str> = steps.iter().map(|(step, _)| step.created_by.as_str()).collect();
     assert_eq!(steps, ["/bin/sh -c #(nop) aa", "/bin/sh -c #(nop) bb"]);
 
-    // Of a later one without names, only what no other image is made of.
+    // Without a `repositories` file, only images with no children are loaded.
     let unnamed = store
         .load(legacy_archive(&layers[..2], None).as_slice(), |_| ())
         .unwrap();

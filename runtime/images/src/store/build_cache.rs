@@ -1,4 +1,4 @@
-//! What builds keep, as a whole: how much it is, and what goes when it is too much.
+//! Build cache accounting and eviction.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -13,26 +13,26 @@ use super::{ConfigDocument, ImageStore, LayerPin, PRIVATE_DIR_MODE, create_direc
 use crate::digest;
 use crate::error::ImageError;
 
-/// What it may take of the disk: one part of so many. Beyond it that goes which was not used for the longest time.
+/// The build cache may use 1/N of the disk. Beyond that, the least recently used entries are evicted.
 const DISK_SHARE_DIVISOR: u64 = 10;
 
-/// Steps that are kept, however small they are.
+/// Maximum number of cached steps, regardless of their size.
 const MAX_CACHED_STEPS: usize = 10_000;
 
-/// One thing that builds keep.
+/// A build cache entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BuildCacheEntry {
-    /// What it is known by.
+    /// The entry's ID.
     pub id: String,
-    /// What `RUN --mount=type=cache` has written; otherwise it is what a step came to.
+    /// True for a `RUN --mount=type=cache` directory, false for a cached step.
     pub is_cache_mount: bool,
     /// The instruction of a step.
     pub description: String,
-    /// Bytes that go with it.
+    /// The entry's size, in bytes.
     pub size: u64,
-    /// Its last use.
+    /// When the entry was last used.
     pub last_used: SystemTime,
-    /// A build needs it just now.
+    /// Whether a running build uses the entry.
     pub in_use: bool,
 }
 
@@ -43,17 +43,18 @@ struct CacheMount {
     last_used: SystemTime,
 }
 
-/// What may go to make room.
+/// A cache entry that can be evicted.
 enum EvictionCandidate {
     Step(String),
     Directory(PathBuf, u64),
 }
 
 impl ImageStore {
-    /// What `RUN --mount=type=cache` with this id keeps from one build to the next. It stays as long as the pin is there.
+    /// Returns the persistent directory for `RUN --mount=type=cache` with this ID. It is not evicted while
+    /// the pin is held.
     ///
     /// # Errors
-    /// When the disk refuses.
+    /// On an I/O error.
     pub fn cache_directory(&self, id: &str) -> Result<(PathBuf, LayerPin), ImageError> {
         let _write_guard = self.lock_for_write();
         let path = self.root.join("caches").join(hex(&digest::sha256(id.as_bytes())));
@@ -63,9 +64,9 @@ impl ImageStore {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
             created => created,
         };
-        // Its time is that of its last use.
+        // The directory's mtime records its last use.
         let used = created.and_then(|()| File::open(&path)?.set_modified(SystemTime::now()));
-        used.map_err(ImageError::io(format!("making {path:?}")))?;
+        used.map_err(ImageError::io(format!("creating {path:?}")))?;
         Ok((path, pin))
     }
 
@@ -82,7 +83,7 @@ impl ImageStore {
                 path,
             })
         };
-        // Commands write there, and may take away what was just seen.
+        // Running build commands may delete files during the scan.
         let found = found.map(read).filter(|read: &io::Result<CacheMount>| {
             !read
                 .as_ref()
@@ -91,12 +92,12 @@ impl ImageStore {
         found.collect()
     }
 
-    /// Everything that builds keep; a layer of several steps counts for the first of them.
+    /// Lists the build cache. A layer shared by several steps counts towards the first.
     ///
     /// # Errors
-    /// When the disk refuses.
+    /// On an I/O error.
     pub fn list_build_cache(&self) -> Result<Vec<BuildCacheEntry>, ImageError> {
-        let failed = || ImageError::io("reading what builds keep");
+        let failed = || ImageError::io("reading the build cache");
         let (steps, mut layer_sizes) = {
             let state = self.state();
             let layer_sizes = state.cache_only_layers();
@@ -143,7 +144,7 @@ impl ImageStore {
         Ok(entries)
     }
 
-    /// Removes the directories that no command uses. Returns their bytes. To be called while nothing else changes.
+    /// Removes unused cache mounts and returns the bytes freed. The caller must hold the write lock.
     pub(super) fn remove_unused_cache_mounts(&self) -> io::Result<u64> {
         let mut size = 0;
         for directory in self.cache_directories()? {
@@ -152,7 +153,7 @@ impl ImageStore {
         Ok(size)
     }
 
-    /// Out of sight at once; its files go when nobody waits.
+    /// Moves an unpinned cache mount to the trash. Its files are deleted later, outside the lock.
     fn remove_cache_mount(&self, path: &Path, size: u64) -> io::Result<u64> {
         if self.is_pinned(&path.to_string_lossy()) {
             return Ok(0);
@@ -163,12 +164,12 @@ impl ImageStore {
         Ok(size)
     }
 
-    /// Makes room if builds keep more than they may.
+    /// Evicts entries if the build cache exceeds its limits.
     ///
     /// # Errors
-    /// When the disk refuses.
+    /// On an I/O error.
     pub fn trim_build_cache(&self) -> Result<(), ImageError> {
-        let failed = || ImageError::io("making room among what builds keep");
+        let failed = || ImageError::io("trimming the build cache");
         let disk = statvfs(&self.root).map_err(|errno| failed()(errno.into()))?;
         let limit = disk.f_blocks.saturating_mul(disk.f_frsize) / DISK_SHARE_DIVISOR;
         self.trim_build_cache_to(limit).map_err(failed())?;
@@ -176,9 +177,9 @@ impl ImageStore {
         Ok(())
     }
 
-    /// Removes what was not used for the longest time until the rest is no more than `limit` bytes.
+    /// Evicts the least recently used entries until the cache holds at most `limit` bytes.
     pub(super) fn trim_build_cache_to(&self, limit: u64) -> io::Result<()> {
-        // Nobody is kept waiting for that.
+        // Measure the directories before taking the lock, so that the scan blocks no other writer.
         let directories = self.cache_directories()?;
         let mut mount_bytes: u64 = directories.iter().map(|directory| directory.size).sum();
         let _write_guard = self.lock_for_write();
@@ -221,7 +222,7 @@ impl ImageStore {
 }
 
 impl super::State {
-    /// Layers that no image has and a step needs.
+    /// Layers referenced by a cached step but by no image.
     pub(super) fn cache_only_layers(&self) -> BTreeSet<&String> {
         let image_layers: BTreeSet<&String> = self.images.values().flat_map(ConfigDocument::layers).collect();
         let all = self.steps.values().flatten();
@@ -237,10 +238,10 @@ mod tests {
 
     use super::*;
 
-    /// What the files of each step and directory weigh.
+    /// Size of each test cache entry, in bytes.
     const ENTRY_BYTES: usize = 1000;
 
-    /// Keeps a step whose layer has one file, last used so many seconds ago.
+    /// Caches a step with a one-file layer, last used `ago` seconds ago.
     fn cache_step(store: &ImageStore, name: &str, ago: u64) -> String {
         let upper = store.temp_path();
         fs::create_dir_all(&upper).unwrap();
@@ -287,7 +288,7 @@ mod tests {
         );
         let entry_bytes = ENTRY_BYTES as u64;
         store.trim_build_cache_to(4 * entry_bytes).unwrap();
-        assert_eq!(shown().len(), 4, "there is room for all");
+        assert_eq!(shown().len(), 4, "all entries fit");
         store.trim_build_cache_to(3 * entry_bytes).unwrap();
         assert_eq!(shown(), [directory(true), directory(false), step("new")]);
         assert!(store.cached_step(&old).is_none() && store.cached_step(&new).is_some());

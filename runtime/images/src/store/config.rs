@@ -8,7 +8,7 @@ use time::format_description::well_known::Rfc3339;
 
 use super::Image;
 
-/// What OCI calls an image configuration, as far as it is used here. The bytes of others' are kept as they came.
+/// The subset of the OCI image config that Berth uses. The original bytes of external configs are stored unchanged.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ConfigDocument {
     #[serde(default, deserialize_with = "nullable")]
@@ -46,7 +46,7 @@ struct RootFs {
     diff_ids: Vec<String>,
 }
 
-/// How one layer, or a change of the configuration, came about.
+/// A serialized history entry, for a layer or a config-only change.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct HistoryRecord {
@@ -60,21 +60,21 @@ struct HistoryRecord {
     empty_layer: bool,
 }
 
-/// One step of how an image came about.
+/// An entry in an image's history.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ImageHistoryEntry {
-    /// When, RFC 3339; empty where nobody said so.
+    /// Creation time, RFC 3339; empty if unknown.
     pub created: String,
-    /// By which instruction.
+    /// The instruction that created the entry.
     pub created_by: String,
-    /// What was said about it.
+    /// The commit message.
     pub comment: String,
-    /// The layer that it made, if it made one.
+    /// The diff ID of the layer that this entry created, if any.
     pub layer: Option<String>,
 }
 
 impl ConfigDocument {
-    /// An image of one layer, made now, for this machine.
+    /// A single-layer image config for the host platform, with the current time.
     pub(crate) fn new(config: ImageConfig, comment: &str, layer: &str) -> Self {
         let created = now();
         Self {
@@ -97,7 +97,7 @@ impl ConfigDocument {
         }
     }
 
-    /// The image of one layer more than another one has; what was said about it, by whom, and which command made it.
+    /// Extends `parent` by one layer. `metadata` is `(comment, author, created_by)`.
     pub(crate) fn child_of(
         parent: &Self,
         config: ImageConfig,
@@ -117,7 +117,7 @@ impl ConfigDocument {
         document
     }
 
-    /// The same for another platform, as far as that is said.
+    /// Overrides the architecture and variant, if `platform` specifies an architecture.
     pub(crate) fn with_platform(mut self, platform: &Platform) -> Self {
         if !platform.architecture.is_empty() {
             self.architecture.clone_from(&platform.architecture);
@@ -126,7 +126,7 @@ impl ConfigDocument {
         self
     }
 
-    /// An image of nothing, for this machine.
+    /// An image config without layers, for the host platform.
     pub(crate) fn empty() -> Self {
         Self {
             architecture: architecture().to_owned(),
@@ -144,7 +144,7 @@ impl ConfigDocument {
         }
     }
 
-    /// Adds what an instruction has come to.
+    /// Records the result of a build instruction.
     pub(crate) fn add_step(&mut self, config: ImageConfig, created_by: &str, layer: Option<&str>) {
         self.created = now();
         self.comment.clear();
@@ -178,13 +178,13 @@ impl ConfigDocument {
         serde_json::to_vec(self).expect("a document of strings and maps can be written")
     }
 
-    /// Whether its steps are those of the other image and one more.
+    /// Whether this image's history is that of `other` plus one entry.
     pub(crate) fn is_child_of(&self, other: &Self) -> bool {
         let steps = self.history.split_last();
         steps.is_some_and(|(_, before)| before == other.history)
     }
 
-    /// How it came about, the first step first. Each step that made a layer is given the next one.
+    /// Returns the history, oldest first, pairing each non-empty entry with its layer.
     pub(crate) fn history_entries(&self) -> Vec<ImageHistoryEntry> {
         let mut layers = self.rootfs.diff_ids.iter();
         let steps = self.history.iter().map(|step| ImageHistoryEntry {
@@ -226,7 +226,7 @@ fn now() -> String {
     OffsetDateTime::now_utc().format(&Rfc3339).unwrap_or_default()
 }
 
-/// The processor of this machine. OCI has its names from Go.
+/// The host's CPU architecture as an OCI name (Go's `GOARCH`).
 #[must_use]
 pub fn architecture() -> &'static str {
     match std::env::consts::ARCH {

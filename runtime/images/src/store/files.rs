@@ -1,4 +1,4 @@
-//! Files of the store: written completely or not at all, read without trust.
+//! File I/O for the image store: atomic writes and validated reads.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize};
 use crate::error::ImageError;
 use crate::reference::{Reference, is_hexadecimal};
 
-/// Digits of a SHA-256 digest.
+/// Number of hex digits in a SHA-256 digest.
 const SHA256_HEX_DIGITS: usize = 64;
 
-/// The version of `names.json`. The first had no names with digests.
+/// The format version of `names.json`. Version 1 had no digest references.
 const NAMES_VERSION: u32 = 2;
 
 #[derive(Serialize, Deserialize)]
@@ -23,21 +23,21 @@ struct NamesFile {
     names: BTreeMap<String, String>,
 }
 
-/// Makes a directory with exactly this mode; its parents too, and one that is there is kept.
+/// Creates a directory and its parents if needed, and sets its exact mode.
 pub(crate) fn create_directory(path: &Path, mode: u32) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(mode).create(path)?;
     fs::set_permissions(path, fs::Permissions::from_mode(mode))
 }
 
-/// Checks what the directory says about its format, and says it for a new one. What is in one of the old format is right in
-/// the new one too; only an older version must not open it any more.
+/// Verifies the store's format marker, or writes it for a new store. The old format needs no migration; its
+/// marker is updated only to keep older versions from opening the store.
 pub(super) fn check_format(root: &Path, format: &str, old: &str) -> Result<(), ImageError> {
     let path = root.join("format");
     let failed = || ImageError::io(format!("image directory {root:?}"));
     match fs::read_to_string(&path) {
         Ok(found) if found == format => Ok(()),
         Ok(found) if found == old => {
-            tracing::info!(path = ?root, "the image directory becomes one of the new format");
+            tracing::info!(path = ?root, "upgrading the image directory to the new format");
             write_atomic(&root.join("format.new"), &path, format.as_bytes()).map_err(failed())
         }
         Ok(found) => Err(ImageError::Format {
@@ -51,9 +51,9 @@ pub(super) fn check_format(root: &Path, format: &str, old: &str) -> Result<(), I
     }
 }
 
-/// Writes a file beside, makes it durable and puts it in its place.
+/// Writes a temporary file, fsyncs it and renames it to `path`.
 pub(crate) fn write_atomic(temp_path: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
-    /// Nobody but the daemon.
+    /// Accessible only to the daemon.
     const MODE: u32 = 0o600;
     let mut file = OpenOptions::new()
         .write(true)
@@ -64,13 +64,13 @@ pub(crate) fn write_atomic(temp_path: &Path, path: &Path, bytes: &[u8]) -> io::R
     let written = file.write_all(bytes).and_then(|()| file.sync_all());
     let result = written.and_then(|()| rename_durably(temp_path, path));
     if result.is_err() {
-        // What cannot be removed now is removed by the next start.
+        // If this fails, the file is removed at the next start.
         let _ = fs::remove_file(temp_path);
     }
     result
 }
 
-/// Puts a finished file or directory in its place, durably.
+/// Renames a file or directory and fsyncs the new parent directory.
 pub(super) fn rename_durably(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)?;
     match to.parent() {
@@ -79,17 +79,17 @@ pub(super) fn rename_durably(from: &Path, to: &Path) -> io::Result<()> {
     }
 }
 
-/// Makes everything durable that was written to the file system of `path`.
+/// Calls `syncfs` on the filesystem that contains `path`.
 pub(super) fn sync_file_system(path: &Path) -> io::Result<()> {
     Ok(rustix::fs::syncfs(File::open(path)?)?)
 }
 
-/// The digits of a digest.
+/// Strips the `sha256:` prefix from a digest.
 pub(crate) fn hex(digest: &str) -> &str {
     digest.strip_prefix("sha256:").unwrap_or(digest)
 }
 
-/// The digests that the names in a directory stand for; other names are left alone.
+/// Lists the directory entries that are named by a digest. Other entries are logged and skipped.
 pub(super) fn list_digests(directory: &Path) -> Result<Vec<(String, PathBuf)>, ImageError> {
     let failed = || ImageError::io(format!("reading {directory:?}"));
     let mut found = Vec::new();
@@ -105,7 +105,7 @@ pub(super) fn list_digests(directory: &Path) -> Result<Vec<(String, PathBuf)>, I
     Ok(found)
 }
 
-/// Bytes of a layer; `None` when the layer is not whole.
+/// Reads a layer's size in bytes. Returns `None` if the layer is incomplete.
 pub(super) fn read_size(layer: &Path) -> Option<u64> {
     let size = fs::read_to_string(layer.join("size")).ok()?.parse().ok()?;
     layer.join("diff").is_dir().then_some(size)
@@ -122,7 +122,7 @@ pub(super) fn encode_names(names: &BTreeMap<Reference, String>) -> Vec<u8> {
     serde_json::to_vec(&names).expect("a map of strings can be written")
 }
 
-/// No file means no names.
+/// Reads `names.json`. A missing file is treated as empty.
 pub(super) fn read_names(path: &Path) -> Result<BTreeMap<Reference, String>, ImageError> {
     let bytes = match fs::read(path) {
         Ok(bytes) => bytes,
@@ -145,7 +145,7 @@ pub(super) fn read_names(path: &Path) -> Result<BTreeMap<Reference, String>, Ima
         .map(|(name, id)| Ok((Reference::parse(&name).map_err(|_| damaged())?, id)))
         .collect()
 }
-/// Whether these are the files that `docker save` writes: a list of images beside their layers.
+/// Whether a directory holds extracted `docker save` output, judging by its `manifest.json`.
 pub(super) fn is_docker_save_output(root: &Path) -> bool {
     const MANIFEST_PREFIX: &[u8] = b"[{\"Config\":";
     let mut found = [0; MANIFEST_PREFIX.len()];

@@ -1,4 +1,4 @@
-//! Layers: their files, the archives that others get of them, and when they may go.
+//! Layer storage: unpacked files, archives for push and save, pinning and garbage collection.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -19,27 +19,27 @@ use crate::throttle::ThrottledReader;
 use crate::unpack::{UnpackTarget, UnpackedFiles, UnpackedLayer, unpack, unpack_files, unpack_plain};
 use crate::{erase, implicit_dirs};
 
-/// What a broken download has left is good for another try as long.
+/// How long an interrupted download is kept for resuming.
 const PARTIAL_DOWNLOAD_TTL: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The compressed form of a layer, and what names it.
+/// File names of a layer's compressed archive and its descriptor.
 const ARCHIVE_FILE: &str = "archive";
 const DESCRIPTOR_FILE: &str = "archive.json";
 
-/// What is known of a layer.
+/// In-memory metadata of a layer.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Layer {
-    /// Bytes of its files.
+    /// Total file size, in bytes.
     pub(super) size: u64,
-    /// What names its archive, if it has one.
+    /// The descriptor of the layer's archive, if one is stored.
     pub(super) archive: Option<Descriptor>,
-    /// Its files may still be on their way to the disk.
+    /// Whether the layer's files have yet to be synced to disk.
     needs_sync: bool,
-    /// Directories that its archive does not describe; they get owner and mode of those below them.
+    /// Directories without a tar entry. They inherit their owner and mode from lower layers.
     implicit_dirs: Vec<PathBuf>,
 }
 
-/// How many need each layer, apart from images.
+/// Per-layer reference counts for users other than images.
 #[derive(Default)]
 pub(super) struct Pins {
     counts: Mutex<BTreeMap<String, PinCount>>,
@@ -50,7 +50,7 @@ pub(super) struct Pins {
 #[derive(Debug, Default)]
 struct PinCount {
     pins: usize,
-    /// Only the pins have kept the layer from being removed.
+    /// Whether only pins kept the layer from being garbage collected.
     is_unused: bool,
 }
 
@@ -62,12 +62,12 @@ impl std::fmt::Debug for Pins {
 
 impl Pins {
     fn lock_counts(&self) -> MutexGuard<'_, BTreeMap<String, PinCount>> {
-        // Numbers that are changed one by one.
+        // Lock poisoning is harmless: each counter is updated independently.
         self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Keeps layers from going, those included that come later.
+/// Protects layers from garbage collection, including layers that have not been added yet.
 #[derive(Debug)]
 pub struct LayerPin {
     pins: Arc<Pins>,
@@ -95,12 +95,13 @@ impl Drop for LayerPin {
 }
 
 impl ImageStore {
-    /// Has `notify` called when [`Self::collect_garbage`] is due, because an image was removed while it was being read. It must not block.
+    /// Registers `notify`, called when [`Self::collect_garbage`] is due because an image was removed while it
+    /// was being read. It must not block.
     pub fn on_unused_layers(&self, notify: impl Fn() + Send + Sync + 'static) {
         self.pins.notify.get_or_init(|| Box::new(notify));
     }
 
-    /// Keeps layers as long as the pin is there.
+    /// Protects layers from garbage collection until the returned pin is dropped.
     pub(crate) fn pin(&self, layers: &[String]) -> LayerPin {
         let mut counts = self.pins.lock_counts();
         for layer in layers {
@@ -112,10 +113,10 @@ impl ImageStore {
         }
     }
 
-    /// Where the bytes of a download with this digest are gathered.
+    /// Returns the path of the partial download file for a blob digest.
     ///
     /// # Errors
-    /// When the text is no digest.
+    /// If the digest is invalid.
     pub fn partial_download_path(&self, digest: &str) -> Result<PathBuf, ImageError> {
         if !is_digest(digest) {
             return Err(ImageError::Digest(digest.to_owned()));
@@ -126,9 +127,10 @@ impl ImageStore {
     pub(super) fn load_layers(&self) -> Result<BTreeMap<String, Layer>, ImageError> {
         let mut layers = BTreeMap::new();
         for (digest, path) in files::list_digests(&self.root.join("layers"))? {
-            // Without an image it is of a pull that a power cut has ended, and goes. What an image has is whole, or is fetched again.
+            // An incomplete layer without an image is left over from a power failure during a pull, and is
+            // garbage collected. An image's layers are complete or get pulled again.
             let size = files::read_size(&path).unwrap_or_else(|| {
-                tracing::warn!(?path, "a layer is not whole");
+                tracing::warn!(?path, "incomplete layer");
                 0
             });
             let archive = fs::read(path.join(DESCRIPTOR_FILE)).ok();
@@ -146,8 +148,7 @@ impl ImageStore {
         Ok(layers)
     }
 
-    /// Gives up what a pull has begun. The archives of its layers that are whole stay for the next try, which fetches only
-    /// what is missing.
+    /// Cleans up after a failed pull. Fully downloaded layer archives are kept, so a retry fetches only the rest.
     pub fn abort_pull(&self) {
         let write_guard = self.lock_for_write();
         if let Err(error) = self.salvage_downloads() {
@@ -157,7 +158,8 @@ impl ImageStore {
         self.collect_garbage();
     }
 
-    /// Keeps the archives of layers whose image did not come to be for the next try. To be called while nothing else changes.
+    /// Moves the archives of unreferenced layers back to `partial` for the next pull. The caller must hold
+    /// the write lock.
     pub(super) fn salvage_downloads(&self) -> io::Result<()> {
         let unused = self.state().unused_layers();
         for layer in unused {
@@ -177,10 +179,10 @@ impl ImageStore {
         Ok(())
     }
 
-    /// Removes what broken downloads have left, if it is older than a day.
+    /// Removes partial downloads older than one day.
     ///
     /// # Errors
-    /// When the disk refuses.
+    /// On an I/O error.
     pub fn drop_old_downloads(&self) -> Result<(), ImageError> {
         self.remove_downloads_older_than(PARTIAL_DOWNLOAD_TTL)
             .map_err(ImageError::io("removing old downloads"))
@@ -210,7 +212,7 @@ impl ImageStore {
         )?)
     }
 
-    /// The same where the layer gets another digest than that of the archive.
+    /// Unpacks an archive into a new layer without hashing it, for callers that compute the diff ID separately.
     pub(super) fn unpack_files(
         &self,
         reader: impl io::Read + Send,
@@ -224,7 +226,7 @@ impl ImageStore {
         )?)
     }
 
-    /// The same with an archive that is not compressed.
+    /// Unpacks an uncompressed archive into a new layer.
     pub(crate) fn unpack_plain_layer(
         &self,
         reader: impl io::Read,
@@ -237,7 +239,7 @@ impl ImageStore {
         )?)
     }
 
-    /// A reader that lets others go first.
+    /// Wraps a reader with the unpack throttle.
     pub(crate) fn throttled<R>(&self, source: R) -> ThrottledReader<R> {
         ThrottledReader {
             source,
@@ -245,21 +247,21 @@ impl ImageStore {
         }
     }
 
-    /// Puts a finished layer in its place, with its archive if there is one. It has to be pinned, and is on disk when its
-    /// image is.
+    /// Moves an unpacked layer and its optional archive into the store. The layer must be pinned. It is
+    /// synced to disk when its image is added.
     pub(crate) fn add_layer(
         &self,
         temp_dir: &Path,
         layer: UnpackedLayer,
         archive: Option<(&Path, Descriptor)>,
     ) -> Result<(), ImageError> {
-        let failed = || ImageError::io("keeping a layer");
+        let failed = || ImageError::io("storing a layer");
         fs::write(temp_dir.join("size"), layer.size.to_string()).map_err(failed())?;
         let _write_guard = self.lock_for_write();
         let is_known = self.state().layers.contains_key(&layer.diff_id);
         if !is_known || !self.diff_dir(&layer.diff_id).is_dir() {
             let directory = self.layer_dir(&layer.diff_id);
-            // What is left of one that has lost its files.
+            // Remove the remains of a layer whose files are missing.
             erase::erase(&directory).map_err(failed())?;
             fs::rename(temp_dir, &directory).map_err(failed())?;
             let fresh = Layer {
@@ -278,13 +280,13 @@ impl ImageStore {
         }
     }
 
-    /// Gives a layer that is there the archive that was packed of it.
+    /// Takes the write lock and stores a newly packed archive for an existing layer.
     pub(crate) fn store_archive(&self, layer: &str, path: &Path, archive: Descriptor) -> io::Result<()> {
         let _write_guard = self.lock_for_write();
         self.store_archive_locked(layer, path, archive)
     }
 
-    /// Gives a layer its archive, unless it has one. To be called while nothing else changes.
+    /// Stores a layer's archive unless it already has one. The caller must hold the write lock.
     pub(super) fn store_archive_locked(
         &self,
         layer: &str,
@@ -303,7 +305,7 @@ impl ImageStore {
         fs::rename(path, directory.join(ARCHIVE_FILE))?;
         let descriptor = serde_json::to_vec(&archive)?;
         if needs_sync {
-            // It goes to the disk with the files of the layer.
+            // No fsync needed: it is synced later with the layer's files.
             fs::write(directory.join(DESCRIPTOR_FILE), descriptor)?;
         } else {
             File::open(directory.join(ARCHIVE_FILE))?.sync_all()?;
@@ -315,18 +317,18 @@ impl ImageStore {
         Ok(())
     }
 
-    /// The archive of a layer and what names it, if there is one.
+    /// The path and descriptor of a layer's archive, if one is stored.
     pub(crate) fn archive_of(&self, layer: &str) -> Option<(PathBuf, Descriptor)> {
         let archive = self.state().layers.get(layer)?.archive.clone()?;
         Some((self.layer_dir(layer).join(ARCHIVE_FILE), archive))
     }
 
-    /// Whether a layer is there.
+    /// Whether the layer is registered and its files exist.
     pub(crate) fn has_layer(&self, layer: &str) -> bool {
         self.state().layers.contains_key(layer) && self.diff_dir(layer).is_dir()
     }
 
-    /// Directories that a new layer only has because something is in them look like those below.
+    /// Makes the implicit directories of new layers inherit their metadata from lower layers.
     pub(super) fn fix_implicit_dirs(&self, layers: &[String]) -> io::Result<()> {
         for (index, layer) in layers.iter().enumerate() {
             let recorded = self
@@ -351,7 +353,7 @@ impl ImageStore {
         Ok(())
     }
 
-    /// Makes sure that layers are on disk.
+    /// Syncs newly added layers to disk.
     pub(super) fn sync_layers(&self, layers: &[String]) -> io::Result<()> {
         let unsynced = |state: &State| -> Vec<String> {
             let needs_sync = |layer: &&String| state.layers.get(*layer).is_some_and(|layer| layer.needs_sync);
@@ -371,13 +373,13 @@ impl ImageStore {
         Ok(())
     }
 
-    /// Makes sure that all layers are there.
+    /// Fails if any of the image's layers is missing from disk.
     pub(crate) fn check_layers(&self, image: &Image) -> Result<(), ImageError> {
         let missing = image.layers.iter().find(|layer| !self.diff_dir(layer).is_dir());
         missing.map_or(Ok(()), |layer| Err(self.missing_layer_error(&image.id, layer)))
     }
 
-    /// An image lacks the files of a layer. Where it came from a registry they are there.
+    /// Builds the error for a missing layer, suggesting a pull if the image came from a registry.
     pub(crate) fn missing_layer_error(&self, image: &str, layer: &str) -> ImageError {
         let digests = self.state().image(image).map(|image| image.digests);
         let again = match digests.unwrap_or_default().first() {
@@ -392,7 +394,7 @@ impl ImageStore {
         }
     }
 
-    /// The image that a reference means, if all its layers are there.
+    /// Resolves a reference and verifies that all the image's layers exist.
     ///
     /// # Errors
     /// As [`ImageStore::resolve`], and [`ImageError::LayerMissing`].
@@ -410,13 +412,13 @@ impl ImageStore {
         self.root.join("layers").join(hex(digest))
     }
 
-    /// Bytes of all layers, each counted once.
+    /// Total size of all layers in bytes, counting shared layers once.
     #[must_use]
     pub fn layers_size(&self) -> u64 {
         self.state().layers.values().map(|layer| layer.size).sum()
     }
 
-    /// Removes layers that nobody needs any more, such as those of a pull that has failed.
+    /// Removes unreferenced layers, such as those of a failed pull.
     pub fn collect_garbage(&self) {
         let write_guard = self.lock_for_write();
         if let Err(error) = self.trash_unused_layers() {
@@ -426,8 +428,8 @@ impl ImageStore {
         self.empty_trash();
     }
 
-    /// A layer goes out of sight only, so that an end in the middle leaves no half of it and nobody waits for its files to
-    /// go. To be called while nothing else changes.
+    /// Moves unreferenced layers to the trash. A rename is fast, and a crash cannot leave a half-deleted
+    /// layer. The caller must hold the write lock.
     pub(super) fn trash_unused_layers(&self) -> io::Result<()> {
         let unused = self.state().unused_layers();
         for layer in unused {
@@ -448,23 +450,23 @@ impl ImageStore {
         Ok(())
     }
 
-    /// Whether a layer stays though no image has it.
+    /// Whether a layer must be kept even though no image references it.
     pub(super) fn is_retained(&self, layer: &str) -> bool {
         self.is_pinned(layer) || self.state().protected_layers.contains(layer)
     }
 
-    /// Whether somebody needs it just now.
+    /// Whether a layer or cache mount is currently pinned.
     pub(super) fn is_pinned(&self, key: &str) -> bool {
         self.pins.lock_counts().contains_key(key)
     }
 
     pub(super) fn trash(&self) -> MutexGuard<'_, Vec<PathBuf>> {
-        // A path is there or not.
+        // Lock poisoning is harmless: the list cannot be left half updated.
         self.trash.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Erases the files of layers that are out of sight. This takes as long as there are many; nobody is kept waiting. What
-    /// the disk refuses is left to the next start.
+    /// Deletes the files of trashed layers. This can be slow, but holds no lock. Failed deletions are retried
+    /// at the next start.
     pub fn empty_trash(&self) {
         let trashed = std::mem::take(&mut *self.trash());
         for path in trashed {
@@ -475,9 +477,9 @@ impl ImageStore {
     }
 }
 
-/// Makes the directory of a layer that is to be filled.
+/// Creates and opens the `diff` directory of a new layer.
 fn create_layer_root(temp_dir: &Path) -> Result<OwnedFd, ImageError> {
-    let failed = || ImageError::io(format!("making layer {temp_dir:?}"));
+    let failed = || ImageError::io(format!("creating layer {temp_dir:?}"));
     let root = temp_dir.join("diff");
     create_directory(temp_dir, PRIVATE_DIR_MODE).map_err(failed())?;
     create_directory(&root, ROOT_MODE).map_err(failed())?;
@@ -485,7 +487,7 @@ fn create_layer_root(temp_dir: &Path) -> Result<OwnedFd, ImageError> {
 }
 
 impl State {
-    /// Those that no image has.
+    /// Layers that no image or cached build step references.
     pub(super) fn unused_layers(&self) -> Vec<String> {
         let used: std::collections::BTreeSet<&String> = self
             .images

@@ -1,4 +1,4 @@
-//! Names of images: which image they mean, and how they are given.
+//! Image tagging and reference lookup.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -11,10 +11,10 @@ use crate::reference::{Reference, ReferenceError, is_hexadecimal};
 use crate::store::Image;
 
 impl ImageStore {
-    /// Gives an image another name. If another image has the name, it loses it.
+    /// Tags an image, moving the tag from any other image that has it.
     ///
     /// # Errors
-    /// As [`ImageStore::resolve`], or when the name cannot be one.
+    /// As [`ImageStore::resolve`], or if `target` is invalid.
     pub fn tag(&self, source: &str, target: &str) -> Result<(), ImageError> {
         let target = Reference::parse_tag_target(target)?;
         self.ensure_builtin_for(Some(source))?;
@@ -27,10 +27,10 @@ impl ImageStore {
         Ok(())
     }
 
-    /// When a name was given, or for an id when the image last got one; none for an image without a name.
+    /// When a tag was set or, for an ID, when the image was last tagged. `None` for an untagged image.
     ///
     /// # Errors
-    /// As [`ImageStore::resolve`], or when the disk refuses.
+    /// As [`ImageStore::resolve`], or on an I/O error.
     pub fn last_tag_time(&self, reference: &str) -> Result<Option<SystemTime>, ImageError> {
         let (id, name) = self.state().find(reference)?;
         if self.state().names_of(&id).next().is_none() {
@@ -41,16 +41,17 @@ impl ImageStore {
             .map_or_else(|| fs::metadata(self.config_path(&id)), Ok)
             .and_then(|file| file.modified());
         read.map(Some)
-            .map_err(ImageError::io("reading when an image got its name"))
+            .map_err(ImageError::io("reading an image's tag time"))
     }
 
-    /// An empty file whose time says when a name was given.
+    /// Path of the empty marker file whose mtime records when a tag was set.
     fn tag_marker_path(&self, name: &Reference) -> PathBuf {
         let digest = crate::digest::sha256(name.to_string().as_bytes());
         self.root.join("named").join(digest.trim_start_matches("sha256:"))
     }
 
-    /// Notes the time for the `given` names, and for the image: its configuration never changes, so that file's time is free.
+    /// Records the tag time of the `given` names and of the image. The config file is immutable, so its mtime
+    /// can hold the image's tag time.
     pub(super) fn record_tag_time(&self, id: &str, given: &[Reference]) {
         let names: Vec<Reference> = self.state().names_of(id).cloned().collect();
         let record = || {
@@ -61,21 +62,21 @@ impl ImageStore {
                 if given.contains(&name) {
                     File::create(path)?.set_modified(now)?;
                 } else if !path.exists() {
-                    // An older version has given it.
+                    // This tag was set by an older version, which wrote no marker.
                     File::create(path)?.set_modified(config.metadata()?.modified()?)?;
                 }
             }
             config.set_modified(now)
         };
         if let Err(error) = record() {
-            tracing::debug!(%error, id, "when an image got its name is not noted");
+            tracing::debug!(%error, id, "cannot record an image's tag time");
         }
     }
 
-    /// The names with a tag that an image has in a repository; all that the text means if it has a tag itself.
+    /// Lists all tagged references in a repository.
     ///
     /// # Errors
-    /// When the text is no name, or nothing has it.
+    /// If the name is invalid or the repository has no tags.
     pub fn tags_in(&self, repository: &str) -> Result<Vec<Reference>, ImageError> {
         self.ensure_builtin_for(Some(repository))?;
         let wanted = Reference::parse(repository)?;
@@ -98,7 +99,7 @@ impl ImageStore {
         state.image(id).ok()
     }
 
-    /// Changes the names on disk, then in memory. To be called while nothing else changes.
+    /// Updates the references on disk, then in memory. The caller must hold the write lock.
     pub(super) fn update_names(
         &self,
         change: impl FnOnce(&mut BTreeMap<Reference, String>),
@@ -110,7 +111,7 @@ impl ImageStore {
             .map_err(ImageError::io("writing the names of images"))?;
         let before = std::mem::replace(&mut self.state().names, names.clone());
         for removed in before.keys().filter(|name| !names.contains_key(name)) {
-            // It is missing if an older version has given the name.
+            // The marker does not exist if an older version set the tag.
             drop(fs::remove_file(self.tag_marker_path(removed)));
         }
         Ok(())
@@ -125,7 +126,7 @@ impl State {
             .map(|(name, _)| name)
     }
 
-    /// The id that a reference means, and the name if it is one.
+    /// Resolves a name, ID or ID prefix to an image ID. Also returns the reference if it matched by name.
     pub(super) fn find(&self, text: &str) -> Result<(String, Option<Reference>), ImageError> {
         if self.images.contains_key(text) {
             return Ok((text.to_owned(), None));

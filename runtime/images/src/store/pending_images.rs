@@ -1,4 +1,4 @@
-//! Images that are being built: what their steps have come to so far. Nothing of them is seen until they are finished.
+//! Intermediate images of running builds. They are not visible until the build finishes.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -23,27 +23,27 @@ use crate::pack::{PackMode, canonical_digest};
 use crate::reference::Reference;
 use crate::unpack::UnpackedLayer;
 
-/// An image in the making. Its layers stay as long as it does.
+/// An image being built. Its layers are pinned until it is dropped.
 #[derive(Debug, Clone)]
 pub struct PendingImage {
     pub(super) document: ConfigDocument,
-    /// Those that a finished image may not have yet.
+    /// Pins for layers that no finished image may reference yet.
     pins: Vec<std::sync::Arc<LayerPin>>,
 }
 
-/// A layer that a step has made. It stays as long as this does.
+/// A layer created by a build step, pinned until this is dropped.
 #[derive(Debug)]
 pub struct BuiltLayer {
     diff_id: String,
     pin: LayerPin,
 }
 
-/// A directory for what is needed while an image is made. It goes with this.
+/// A temporary directory for a build, removed on drop.
 #[derive(Debug)]
 pub struct BuildTempDir(PathBuf);
 
 impl BuildTempDir {
-    /// Where it is.
+    /// The directory's path.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.0
@@ -53,19 +53,19 @@ impl BuildTempDir {
 impl Drop for BuildTempDir {
     fn drop(&mut self) {
         if let Err(error) = crate::erase(&self.0) {
-            tracing::warn!(path = ?self.0, %error, "files of a build were not removed, the next start does it");
+            tracing::warn!(path = ?self.0, %error, "cannot remove temporary build files; they will be removed at the next start");
         }
     }
 }
 
 impl PendingImage {
-    /// What containers of it would take over.
+    /// The image's current container defaults.
     #[must_use]
     pub fn config(&self) -> &ImageConfig {
         self.document.config()
     }
 
-    /// Adds a step: what the configuration is after it, what has made it, and its layer if there is one.
+    /// Appends a build step: the resulting config, the instruction, and its layer if any.
     pub fn add(&mut self, config: ImageConfig, created_by: &str, layer: Option<BuiltLayer>) {
         let diff_id = layer.as_ref().map(|layer| layer.diff_id.as_str());
         self.document.add_step(config, created_by, diff_id);
@@ -73,7 +73,7 @@ impl PendingImage {
             .extend(layer.map(|layer| std::sync::Arc::new(layer.pin)));
     }
 
-    /// What images that are made of it have to do first; from here on it is done.
+    /// Removes and returns the `ONBUILD` triggers.
     pub fn take_triggers(&mut self) -> Vec<String> {
         let mut config = self.config().clone();
         let triggers = config.on_build.take().unwrap_or_default();
@@ -83,7 +83,7 @@ impl PendingImage {
         triggers
     }
 
-    /// Has commands found where they usually are, unless it says where.
+    /// Sets the default `PATH` unless the config has one.
     pub fn set_default_path(&mut self) {
         const DEFAULT_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
         let mut config = self.config().clone();
@@ -93,7 +93,7 @@ impl PendingImage {
         }
     }
 
-    /// Says who has made it.
+    /// Sets the image's author.
     pub fn set_author(&mut self, author: &str) {
         self.document.set_author(author);
     }
@@ -104,7 +104,7 @@ impl PendingImage {
         self.document.layers()
     }
 
-    /// What it is called as it is now.
+    /// The image ID for the current config.
     #[must_use]
     pub fn id(&self) -> String {
         digest::sha256(&self.document.encode())
@@ -112,18 +112,18 @@ impl PendingImage {
 }
 
 impl ImageStore {
-    /// An empty directory on the disk of the images.
+    /// Creates an empty temporary directory on the image store's filesystem.
     ///
     /// # Errors
-    /// When the disk refuses.
+    /// On an I/O error.
     pub fn create_build_dir(&self) -> Result<BuildTempDir, ImageError> {
         let temp_dir = BuildTempDir(self.temp_path());
         let created = create_directory(temp_dir.path(), PRIVATE_DIR_MODE);
-        created.map_err(ImageError::io("making a directory for a build"))?;
+        created.map_err(ImageError::io("creating a build directory"))?;
         Ok(temp_dir)
     }
 
-    /// Begins with an image that is there, or with nothing.
+    /// Starts a pending image from an existing image, or from scratch.
     ///
     /// # Errors
     /// When there is no such image.
@@ -147,10 +147,10 @@ impl ImageStore {
         }
     }
 
-    /// The layers of a draft with a place for changes in `directory`.
+    /// Returns the overlayfs directories for a pending image, with the writable layer in `directory`.
     ///
     /// # Errors
-    /// When the disk refuses.
+    /// On an I/O error.
     pub fn pending_image_layers(
         &self,
         pending: &PendingImage,
@@ -159,11 +159,11 @@ impl ImageStore {
         self.prepare_overlay_dirs(pending.layers(), directory)
     }
 
-    /// Makes a draft an image that containers can be made of, until it is taken back. Nobody else finds it.
+    /// Registers a pending image in memory, untagged, so that build containers can be created from it. Returns its ID.
     #[must_use]
     pub fn register_temporary_image(&self, pending: &PendingImage, config: ImageConfig) -> String {
         let mut document = pending.document.clone();
-        // Two builds may be at the same point.
+        // Make the ID unique, since two builds may be at the same step.
         document.set_comment(&format!("build step {}", self.temp_path().display()));
         document.set_config(config);
         let id = digest::sha256(&document.encode());
@@ -171,22 +171,22 @@ impl ImageStore {
         id
     }
 
-    /// Takes back what was lent.
+    /// Unregisters a temporary build image.
     pub fn unregister_temporary_image(&self, id: &str) {
         self.state().images.remove(id);
     }
 
-    /// Makes a layer of what was written on top of others; none if nothing was. The directory is gone afterwards. `ids` are
-    /// the users that it was written by, if they are not the host's.
+    /// Turns an overlay upper directory into a layer, consuming the directory. Returns `None` if it is empty.
+    /// `ids` is the UID/GID mapping it was written under, if any.
     ///
     /// # Errors
-    /// When the disk refuses.
+    /// On an I/O error.
     pub fn commit_upper_dir(
         &self,
         upper: &Path,
         ids: Option<IdMapping>,
     ) -> Result<Option<BuiltLayer>, ImageError> {
-        let failed = || ImageError::io(format!("taking the changes in {upper:?}"));
+        let failed = || ImageError::io(format!("committing the changes in {upper:?}"));
         if fs::read_dir(upper).map_err(failed())?.next().is_none() {
             return Ok(None);
         }
@@ -205,7 +205,7 @@ impl ImageStore {
         added
     }
 
-    /// With other owners than they have on the disk.
+    /// Copies the upper directory into a layer, mapping host owners to container IDs.
     fn copy_changes(
         &self,
         upper: &Path,
@@ -221,10 +221,10 @@ impl ImageStore {
         )
     }
 
-    /// Makes a draft an image, with these names.
+    /// Stores a pending image and tags it with `names`.
     ///
     /// # Errors
-    /// When a name is none, or the disk refuses.
+    /// If a name is invalid, or on an I/O error.
     pub fn finish_image(&self, pending: &PendingImage, names: &[String]) -> Result<Image, ImageError> {
         let names = names.iter().map(|name| Reference::parse_tag_target(name));
         self.add_image(NewImage {
@@ -240,7 +240,7 @@ fn move_changes(upper: &Path, temp_dir: &Path) -> io::Result<UnpackedLayer> {
     create_directory(temp_dir, PRIVATE_DIR_MODE)?;
     let files = temp_dir.join("diff");
     match fs::rename(upper, &files) {
-        // Containers may have a disk of their own.
+        // Containers may be on a different filesystem; fall back to copying.
         Err(error) if error.raw_os_error() == Some(Errno::XDEV.raw_os_error()) => {
             fs::create_dir(&files)?;
             let (from, to) = (fs::File::open(upper)?, fs::File::open(&files)?);
@@ -255,7 +255,7 @@ fn move_changes(upper: &Path, temp_dir: &Path) -> io::Result<UnpackedLayer> {
     })
 }
 
-/// Bytes of all files below a directory.
+/// Total size of the regular files in a directory tree, in bytes.
 pub(super) fn directory_size(directory: &Path) -> io::Result<u64> {
     let mut size = 0;
     let mut stack = vec![directory.to_owned()];
@@ -273,8 +273,8 @@ pub(super) fn directory_size(directory: &Path) -> io::Result<u64> {
     Ok(size)
 }
 
-/// Removes what a layer only has because something was mounted there: empty files and directories, and what is empty without
-/// them. Whatever links the container has made, nothing outside of the layer is touched.
+/// Removes empty mount point stubs from a layer, along with parent directories that become empty. Symlinks
+/// are not followed, so nothing outside the layer is touched.
 ///
 /// # Errors
 /// When the layer cannot be opened.
@@ -293,7 +293,7 @@ pub fn drop_mount_points(upper: &Path, targets: &[PathBuf]) -> io::Result<()> {
     Ok(())
 }
 
-/// False when something is in it, or nothing is there.
+/// Removes an empty file or directory. Returns false if it is missing or not empty.
 fn remove_empty(directory: &OwnedFd, name: &OsStr) -> bool {
     let Ok(stat) = statat(directory, name, AtFlags::SYMLINK_NOFOLLOW) else {
         return false;

@@ -1,4 +1,4 @@
-//! Images go: their names first, then they themselves, then what only they needed.
+//! Image removal: first the references, then the image, then its unshared layers.
 
 use std::fs;
 use std::io;
@@ -7,52 +7,53 @@ use super::{ImageStore, State, hex};
 use crate::error::ImageError;
 use crate::reference::Reference;
 
-/// Digits of an id that people see.
+/// Number of hex digits in a short image ID.
 const SHORT_ID_LEN: usize = 12;
 
-/// A container that needs an image.
+/// A container that uses an image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ImageUser {
-    /// Its short id.
+    /// The container's short ID.
     pub container: String,
-    /// It runs.
+    /// Whether the container is running.
     pub running: bool,
 }
 
-/// How an image is removed.
+/// Options for removing an image.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RemoveImageOptions {
-    /// Also where it has several names, or a container that does not run needs it.
+    /// Proceed even if the image has several names or a stopped container uses it.
     pub force: bool,
-    /// What it was made of stays, even if nobody calls it by a name.
+    /// Do not prune untagged parent images.
     pub keep_parents: bool,
 }
 
-/// What [`ImageStore::remove`] did.
+/// An action taken by [`ImageStore::remove`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RemovedImageItem {
-    /// This name is gone.
+    /// This reference was removed.
     Untagged(String),
-    /// The image with this id is gone.
+    /// The image with this ID was deleted.
     Deleted(String),
 }
 
-/// What is to go.
+/// The references and image that a removal affects.
 struct RemovalPlan {
     id: String,
     names: Vec<Reference>,
-    /// The image goes with them.
+    /// Whether to delete the image as well as its references.
     delete_image: bool,
 }
 
 impl ImageStore {
-    /// Takes a name from its image, or removes an image by its id. The last name goes with the image, unless `in_use`
-    /// says of its id that a container needs it: with `force` only the names go then, if that container does not run.
+    /// Untags an image by name, or removes it by ID. Removing the last name deletes the image, unless
+    /// `in_use` reports a container. In that case `force` removes only the names, and by ID only if the
+    /// container is stopped.
     ///
     /// # Errors
     /// As [`ImageStore::resolve`], or a conflict when the image is in use or has several names.
     ///
-    /// The files of its layers wait for [`ImageStore::empty_trash`].
+    /// Layer files are deleted later, by [`ImageStore::empty_trash`].
     pub fn remove(
         &self,
         reference: &str,
@@ -160,7 +161,7 @@ fn plan_removal(
     })
 }
 
-/// The last tag of a repository takes the names by digest with it.
+/// Returns the references to remove. Removing a repository's last tag also removes its digest references.
 fn with_digests(name: Reference, all: &[Reference]) -> Vec<Reference> {
     let same = |other: &&Reference| other.name() == name.name() && **other != name;
     let others: Vec<&Reference> = all.iter().filter(same).collect();

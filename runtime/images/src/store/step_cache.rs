@@ -1,5 +1,5 @@
-//! Steps of builds that need not be done again. `steps/HEX` has what the image was after a step, under the step's key; the time
-//! of the file is that of its last use.
+//! The build step cache. `steps/HEX` holds the image config after a step, named by the cache key. The file's
+//! mtime records its last use.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -11,7 +11,7 @@ use super::pending_images::PendingImage;
 use super::{ConfigDocument, ImageStore, PRIVATE_DIR_MODE, create_directory, files, hex};
 use crate::error::ImageError;
 
-/// By the key, the layers of what the image was.
+/// Maps each cache key to the image's layers after that step.
 pub(super) type StepIndex = BTreeMap<String, Vec<String>>;
 
 impl ImageStore {
@@ -19,11 +19,11 @@ impl ImageStore {
         self.root.join("steps").join(hex(key))
     }
 
-    /// Those that are there; what cannot be read goes.
+    /// Loads the cached steps and deletes unreadable ones.
     pub(super) fn load_steps(&self) -> Result<StepIndex, ImageError> {
         let directory = self.root.join("steps");
         create_directory(&directory, PRIVATE_DIR_MODE)
-            .map_err(ImageError::io(format!("making {directory:?}")))?;
+            .map_err(ImageError::io(format!("creating {directory:?}")))?;
         let mut steps = StepIndex::new();
         for (key, path) in files::list_digests(&directory)? {
             let document = fs::read(&path).ok();
@@ -38,11 +38,11 @@ impl ImageStore {
         Ok(steps)
     }
 
-    /// What an image was after the step with this key, if that is known.
+    /// Returns the cached result of the build step with this key.
     #[must_use]
     pub fn cached_step(&self, key: &str) -> Option<PendingImage> {
         let layers = self.state().steps.get(key).cloned()?;
-        // From here on they stay.
+        // Pin the layers before checking that they exist.
         let pin = self.pin(&layers);
         let path = self.step_path(key);
         let document: ConfigDocument = serde_json::from_slice(&fs::read(&path).ok()?).ok()?;
@@ -51,28 +51,28 @@ impl ImageStore {
         }
         let used = File::open(&path).and_then(|file| file.set_modified(SystemTime::now()));
         if let Err(error) = used {
-            tracing::debug!(?path, %error, "the use of a build step was not noted");
+            tracing::debug!(?path, %error, "cannot update the last use time of a cached step");
         }
         let pending = self.pending_from_config(document);
         drop(pin);
         Some(pending)
     }
 
-    /// Keeps what images were after their steps, each under its key.
+    /// Caches the results of build steps under their keys.
     ///
     /// # Errors
-    /// When the disk refuses.
+    /// On an I/O error.
     pub fn cache_steps(&self, steps: &[(String, PendingImage)]) -> Result<(), ImageError> {
-        let failed = || ImageError::io("keeping steps of a build");
+        let failed = || ImageError::io("caching build steps");
         for (_, pending) in steps {
             self.fix_implicit_dirs(pending.layers()).map_err(failed())?;
-            // One flush writes all.
+            // The first `syncfs` writes out the data of all steps.
             self.sync_layers(pending.layers()).map_err(failed())?;
         }
         let _write_guard = self.lock_for_write();
         for (key, pending) in steps {
             let temp_dir = self.temp_path();
-            // One that is lost with the power is made again.
+            // No fsync: an entry lost in a power failure is simply rebuilt.
             fs::write(&temp_dir, pending.document.encode()).map_err(failed())?;
             fs::rename(&temp_dir, self.step_path(key)).map_err(failed())?;
             self.state().steps.insert(key.clone(), pending.layers().to_vec());
@@ -80,7 +80,7 @@ impl ImageStore {
         Ok(())
     }
 
-    /// Bytes of layers that only steps have, and how many steps there are.
+    /// Returns the size in bytes of the layers that only the cache references, and the number of cached steps.
     #[must_use]
     pub fn step_cache_usage(&self) -> (u64, usize) {
         let state = self.state();
@@ -89,20 +89,20 @@ impl ImageStore {
         (sizes.map(|layer| layer.size).sum(), state.steps.len())
     }
 
-    /// Forgets all steps and caches. Returns the keys of the steps, and the bytes that have gone with all.
+    /// Removes all cached steps and unused cache mounts. Returns the step keys and the total bytes freed.
     ///
     /// # Errors
-    /// When the disk refuses.
+    /// On an I/O error.
     pub fn prune_build_cache(&self) -> Result<(Vec<String>, u64), ImageError> {
         let (size, _) = self.step_cache_usage();
         let write_guard = self.lock_for_write();
         let keys: Vec<String> = self.state().steps.keys().cloned().collect();
         for key in &keys {
             self.remove_cached_step(key)
-                .map_err(ImageError::io("removing steps of builds"))?;
+                .map_err(ImageError::io("removing cached build steps"))?;
         }
         let caches = self.remove_unused_cache_mounts();
-        let caches = caches.map_err(ImageError::io("removing caches of builds"))?;
+        let caches = caches.map_err(ImageError::io("removing cache mounts"))?;
         drop(write_guard);
         self.collect_garbage();
         Ok((keys, size + caches))

@@ -1,4 +1,4 @@
-//! The store over restarts, with names, conflicts and damage.
+//! Image store tests: restarts, tags, removal conflicts and corruption.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -38,7 +38,7 @@ fn untagged(name: &str) -> RemovedImageItem {
     RemovedImageItem::Untagged(name.to_owned())
 }
 
-/// Files and directories below the store, as far as they belong to images.
+/// Counts the entries in the store's `configs`, `layers` and `tmp` directories.
 fn entry_counts(root: &Path) -> (usize, usize, usize) {
     let count = |name: &str| fs::read_dir(root.join(name)).unwrap().count();
     (count("configs"), count("layers"), count("tmp"))
@@ -175,7 +175,7 @@ fn tags_can_be_moved_and_removed() {
         store.remove(&second.id[..19], FORCE, unused).unwrap(),
         [untagged("app:latest"), RemovedImageItem::Deleted(second.id)]
     );
-    // Its layer is out of sight at once, and its files go when nobody is kept waiting by that.
+    // The layer moves to the trash immediately; its files are deleted when the trash is emptied.
     assert_eq!(entry_counts(temp_dir.path()), (0, 0, 1));
     store.empty_trash();
     assert_eq!(entry_counts(temp_dir.path()), (0, 0, 0));
@@ -278,7 +278,7 @@ fn open_removes_leftovers_of_interrupted_operations() {
     let unused = temp_dir.path().join("layers").join("0".repeat(64));
     fs::create_dir_all(unused.join("diff")).unwrap();
     fs::write(unused.join("size"), "0").unwrap();
-    // What a power cut leaves of a layer that was on its way.
+    // Simulate a layer left incomplete by a power failure.
     let torn = temp_dir.path().join("layers").join("1".repeat(64));
     fs::create_dir_all(torn.join("diff")).unwrap();
     fs::write(torn.join("size"), "").unwrap();
@@ -327,7 +327,7 @@ fn missing_layer_is_reported_and_can_be_restored() {
         assert!(store.diff(&parent.id, &directory).is_err());
     };
     check(&store);
-    // The next one keeps what is there: the names, and the other layer.
+    // Reopening the store keeps the tags and the other layer.
     let store = ImageStore::open(&root).unwrap();
     check(&store);
     fs::rename(&aside, &lost).unwrap();
@@ -335,7 +335,7 @@ fn missing_layer_is_reported_and_can_be_restored() {
     let layers = store.container_layers("more", &directory).unwrap().lower;
     assert_eq!(fs::read_to_string(layers[1].join("new")).unwrap(), "b");
     assert_eq!(fs::read_to_string(layers[2].join("file")).unwrap(), "a");
-    // The same files once more are as good, also for what is left of them.
+    // Importing the same files again also restores the layer, even over a partial directory.
     for all in [true, false] {
         fs::remove_dir_all(if all { &lost } else { &files }).unwrap();
         import(&store, "a", None);
@@ -364,7 +364,7 @@ fn corrupt_config_affects_only_its_image() {
     assert_eq!(store.list().unwrap(), [intact]);
     import(&store, "c", Some("new"));
     drop(store);
-    // Put back, it has its layer and its name.
+    // Once the config is restored, the image has its layer and tag again.
     fs::write(&config, bytes).unwrap();
     let store = ImageStore::open(root).unwrap();
     assert_eq!(store.resolve("app").unwrap(), damaged);
@@ -443,7 +443,7 @@ fn removal_prunes_untagged_parents() {
             &intermediate.id["sha256:".len()..][..12]
         )
     );
-    // Its name may go; then it is one of those that nobody calls.
+    // A parent image can be untagged; it then remains as an intermediate image.
     assert_eq!(
         store.remove("base", NO_FORCE, unused).unwrap(),
         [untagged("base:latest")]
@@ -515,8 +515,8 @@ fn import_rejects_docker_save_archive() {
     assert!(store.list().unwrap().is_empty());
 }
 
-/// What the first version of the format has left, written by an engine at commit c8a7093: an import and a commit that removes a
-/// file, with names.
+/// The fixture is a format 1 store written at commit c8a7093. It holds a tagged import and a tagged commit
+/// that deletes a file.
 #[test]
 fn format_1_store_opens_with_all_data() {
     let (source_dir, target_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
@@ -549,7 +549,7 @@ fn format_1_store_opens_with_all_data() {
             "berth images 2\n"
         );
     }
-    // Others get it too; a layer whose own archive was not kept has another name there, the same each time.
+    // The images can be saved too. A layer whose original archive was not kept gets a new, deterministic diff ID.
     let store = ImageStore::open(&root).unwrap();
     let save = || {
         let mut archive = Vec::new();
@@ -575,7 +575,7 @@ fn format_1_store_opens_with_all_data() {
     assert!(crate::merged::find(&lower, Path::new("etc/gone")).is_none());
 }
 
-/// Counts how often it is asked.
+/// Counts calls to `pause`.
 #[derive(Debug, Default)]
 struct CountingThrottle(AtomicUsize);
 

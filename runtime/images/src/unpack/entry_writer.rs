@@ -1,4 +1,4 @@
-//! Making entries below one directory: everything goes by file descriptors, and no symlink is ever followed.
+//! Creates archive entries beneath a root directory, using file descriptors so that symlinks cannot escape it.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -20,24 +20,24 @@ use crate::permissions::ChmodSpec;
 
 const USER_XATTR_PREFIX: &[u8] = b"user.";
 
-/// The file system's own; whoever could set them could hide files or show others.
+/// Reserved for overlayfs: an archive that set these xattrs could hide or expose files.
 const OVERLAY_XATTR_PREFIX: &[u8] = b"user.overlay.";
 
 const OPAQUE_XATTR: &str = "trusted.overlay.opaque";
 
-/// Directories that the archive does not describe.
+/// Mode of parent directories that have no tar entry.
 const PARENT_MODE: u32 = 0o755;
 
-/// Until its own mode is set, at the end.
+/// A directory's mode during unpacking; its real mode is applied at the end.
 const UNFINISHED_MODE: u32 = 0o700;
 
-/// Copied at once from the archive into a file.
+/// Size of the buffer for copying file contents.
 const COPY_BUFFER: usize = 128 * 1024;
 
-/// What the shortest file takes on the disk, in bytes.
+/// Minimum disk usage assumed per file, in bytes.
 const MIN_FILE_DISK_BYTES: u64 = 4096;
 
-/// What an entry has besides its content.
+/// An entry's mode, owner, mtime and xattrs.
 #[derive(Debug)]
 pub(super) struct EntryMetadata {
     mode: u32,
@@ -67,7 +67,7 @@ impl EntryMetadata {
         }
     }
 
-    /// With another owner, if there is one.
+    /// Overrides the owner, if one is given.
     pub(super) fn owned_by(mut self, owner: Option<(u32, u32)>) -> Self {
         if let Some((uid, gid)) = owner {
             (self.uid, self.gid) = (uid, gid);
@@ -75,17 +75,18 @@ impl EntryMetadata {
         self
     }
 
-    /// With other permissions, if they are given.
+    /// Applies a `chmod` mode, if one is given.
     pub(super) fn with_mode(mut self, mode: Option<ChmodSpec>, is_directory: bool) -> Self {
         self.mode = mode.map_or(self.mode, |mode| mode.apply(self.mode, is_directory));
         self
     }
 
-    /// As a container with these users has it.
+    /// Maps the owner and file capabilities from container IDs to host IDs.
     pub(super) fn map_to_host(mut self, ids: Option<IdMapping>) -> Result<Self, &'static str> {
         let Some(ids) = ids else { return Ok(self) };
         let owner = ids.to_host(self.uid, self.gid);
-        (self.uid, self.gid) = owner.ok_or("belongs to a user or group that the container has not got")?;
+        (self.uid, self.gid) =
+            owner.ok_or("belongs to a user or group that is not mapped in the container")?;
         for (name, value) in &mut self.attributes {
             ids.xattr_to_host(name, value);
         }
@@ -107,7 +108,7 @@ impl EntryMetadata {
         (Some(Uid::from_raw(self.uid)), Some(Gid::from_raw(self.gid)))
     }
 
-    /// In this order: a change of the owner takes set-user-id bits and capabilities away.
+    /// Order matters: `chown` clears setuid bits and file capabilities, so it runs first.
     fn apply(&self, fd: BorrowedFd<'_>) -> Result<(), EntryError> {
         let (uid, gid) = self.owner();
         fchown(fd, uid, gid)?;
@@ -120,25 +121,25 @@ impl EntryMetadata {
     }
 }
 
-/// How often the place of a file is cleared that others fill at the same time.
+/// Maximum attempts to replace a file that another process keeps recreating.
 const MAX_CREATE_ATTEMPTS: u32 = 100;
 
-/// A place in the layer: the directory that the last entry went into.
+/// Creates entries beneath a root, keeping the last entry's parent directory open.
 #[derive(Debug)]
 pub(super) struct EntryWriter {
     root: OwnedFd,
     path: Vec<Vec<u8>>,
     directory: Option<OwnedFd>,
     buffer: Vec<u8>,
-    /// Written since the disk was asked for room; nobody asks for what goes into a container.
+    /// Bytes written since the last free space check. `None` disables the check, for copies into a container.
     bytes_since_check: Option<u64>,
-    /// How directories are opened.
+    /// The `openat2` resolve flags for opening directories.
     resolve: ResolveFlags,
-    /// A directory does not take the place of a file.
+    /// Do not replace an existing file with a directory.
     keep_files: bool,
-    /// Who has directories that the archive does not describe; root without.
+    /// Owner of directories that have no tar entry; root if `None`.
     owner: Option<(u32, u32)>,
-    /// Directories that were made for what is in them.
+    /// Directories created implicitly as parents of other entries.
     created_parents: BTreeSet<Vec<Vec<u8>>>,
 }
 
@@ -147,7 +148,7 @@ impl EntryWriter {
         let inside = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
         let (resolve, keep_files, owner) = match destination {
             UnpackTarget::Layer => (inside | ResolveFlags::NO_XDEV, false, None),
-            // What is mounted there is there for a container.
+            // Allow crossing mount points, since they are the container's own mounts.
             UnpackTarget::ExistingDir(options) => {
                 let owner = options.ids.and_then(|ids| ids.to_host(0, 0));
                 let in_root = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
@@ -168,7 +169,7 @@ impl EntryWriter {
         }
     }
 
-    /// Directories that were made for what is in them, whether the archive described them later or not.
+    /// Directories created implicitly as parents, even if a later tar entry describes them.
     pub(super) fn created_parents(&self) -> &BTreeSet<Vec<Vec<u8>>> {
         &self.created_parents
     }
@@ -177,7 +178,7 @@ impl EntryWriter {
         self.directory.as_ref().unwrap_or(&self.root).as_fd()
     }
 
-    /// Goes to a directory, which is made if need be.
+    /// Makes `path` the current directory, creating it if needed.
     pub(super) fn enter(&mut self, path: &[Vec<u8>]) -> Result<(), EntryError> {
         if path == self.path {
             return Ok(());
@@ -201,14 +202,14 @@ impl EntryWriter {
                 Err(Errno::EXIST) => false,
                 Err(errno) => return Err(errno.into()),
             };
-            // From the root on: a link may lead anywhere below it.
+            // Resolve from the root, since a symlink may point anywhere beneath it.
             let next = open_directory(self.root.as_fd(), &path[..=index], self.resolve);
             let next = next.map_err(not_a_directory)?;
             if let (true, Some(next)) = (is_new, &next) {
                 if let Some((user, group)) = self.owner {
                     fchown(next, Some(Uid::from_raw(user)), Some(Gid::from_raw(group)))?;
                 }
-                // Whatever the daemon's umask is.
+                // Set the mode explicitly to override the daemon's umask.
                 fchmod(next, mode)?;
                 self.created_parents.insert(path[..=index].to_vec());
             }
@@ -217,7 +218,7 @@ impl EntryWriter {
         directory.ok_or(EntryError::Rejected("has no name"))
     }
 
-    /// Hides what lower layers have in this directory.
+    /// Marks the current directory opaque, hiding its contents in lower layers.
     pub(super) fn make_opaque(&self) -> Result<(), EntryError> {
         Ok(fsetxattr(
             self.current_dir(),
@@ -227,7 +228,7 @@ impl EntryWriter {
         )?)
     }
 
-    /// Hides what lower layers have under this name.
+    /// Creates an overlayfs whiteout that hides `name` in lower layers.
     pub(super) fn create_whiteout(&self, name: &[u8]) -> Result<(), EntryError> {
         self.remove_existing(name)?;
         Ok(mknodat(
@@ -239,7 +240,7 @@ impl EntryWriter {
         )?)
     }
 
-    /// Makes a directory, or keeps the one that is there.
+    /// Creates a directory, or keeps an existing one.
     pub(super) fn create_directory(&mut self, name: &[u8]) -> Result<(), EntryError> {
         let mode = Mode::from_raw_mode(UNFINISHED_MODE);
         match mkdirat(self.current_dir(), name, mode) {
@@ -251,14 +252,12 @@ impl EntryWriter {
             return Ok(());
         }
         if self.keep_files {
-            return Err(EntryError::Rejected(
-                "is a directory that would take the place of a file",
-            ));
+            return Err(EntryError::Rejected("is a directory that would replace a file"));
         }
         unlinkat(self.current_dir(), name, AtFlags::empty())?;
         mkdirat(self.current_dir(), name, mode)?;
         if is_whiteout(&existing) {
-            // What the whiteout hid stays hidden.
+            // A directory that replaces a whiteout must be opaque, to keep the lower contents hidden.
             let created = open_directory(self.current_dir(), &[name.to_vec()], self.resolve)?;
             if let Some(created) = created {
                 fsetxattr(&created, OPAQUE_XATTR, b"y", XattrFlags::empty())?;
@@ -278,7 +277,7 @@ impl EntryWriter {
         let file = loop {
             self.remove_existing(name)?;
             match openat(self.current_dir(), name, flags, Mode::RUSR | Mode::WUSR) {
-                // Somebody else is putting something there: the last one stays.
+                // Another process created the file concurrently. Retry; the last writer wins.
                 Err(Errno::EXIST) if tries < MAX_CREATE_ATTEMPTS => tries += 1,
                 result => break File::from(result?),
             }
@@ -312,7 +311,7 @@ impl EntryWriter {
         }
     }
 
-    /// Images end before containers have no room left.
+    /// Counts written bytes and periodically checks free space, so that images cannot fill the disk.
     fn track_disk_usage(&mut self, written: u64, file: &File) -> Result<(), EntryError> {
         let Some(unchecked) = &mut self.bytes_since_check else {
             return Ok(());
@@ -327,16 +326,16 @@ impl EntryWriter {
 
     pub(super) fn symlink(&self, name: &[u8], target: &[u8], meta: &EntryMetadata) -> Result<(), EntryError> {
         if target.is_empty() {
-            return Err(EntryError::Rejected("is a symlink to nothing"));
+            return Err(EntryError::Rejected("is a symlink with an empty target"));
         }
         self.remove_existing(name)?;
         symlinkat(target, self.current_dir(), name)?;
         self.set_owner_and_times(name, meta)
     }
 
-    /// Links to a file of this layer; where that is, nothing but this layer can be reached.
+    /// Creates a hard link. The target must resolve to a file within this layer.
     pub(super) fn hard_link(&self, name: &[u8], target: &[Vec<u8>]) -> Result<(), EntryError> {
-        let missing = EntryError::Rejected("links to what is not a file of the layer");
+        let missing = EntryError::Rejected("links to a target that is not a file in the layer");
         let Some((target_name, target_parents)) = target.split_last() else {
             return Err(missing);
         };
@@ -358,11 +357,11 @@ impl EntryWriter {
         if let Ok(existing) = statat(self.current_dir(), name, AtFlags::SYMLINK_NOFOLLOW)
             && (existing.st_dev, existing.st_ino) == (found.st_dev, found.st_ino)
         {
-            // To clear the place would remove the target's last name.
+            // Already the same inode. Unlinking it first could remove the target's only name.
             return Ok(());
         }
         self.remove_existing(name)?;
-        // Without AT_SYMLINK_FOLLOW: a link to a symlink is a link to the symlink.
+        // Without `AT_SYMLINK_FOLLOW`, a symlink is linked itself rather than its target.
         Ok(linkat(
             parent,
             target_name.as_slice(),
@@ -381,7 +380,7 @@ impl EntryWriter {
     ) -> Result<(), EntryError> {
         let (kind, device) = match kind {
             Kind::CharacterDevice if device == (0, 0) => {
-                return Err(EntryError::Rejected("is the device by which overlay hides files"));
+                return Err(EntryError::Rejected("is an overlayfs whiteout device"));
             }
             Kind::CharacterDevice => (FileType::CharacterDevice, makedev(device.0, device.1)),
             Kind::BlockDevice => (FileType::BlockDevice, makedev(device.0, device.1)),
@@ -396,7 +395,7 @@ impl EntryWriter {
         set_node_mode(self.current_dir().as_fd(), name, kind, Mode::from_raw_mode(meta.mode))
     }
 
-    /// Sets what a directory has, when everything is in it.
+    /// Applies a directory's metadata after its contents have been written.
     pub(super) fn finish_directory(
         &mut self,
         path: &[Vec<u8>],
@@ -404,13 +403,13 @@ impl EntryWriter {
     ) -> Result<(), EntryError> {
         match open_directory(self.root.as_fd(), path, self.resolve) {
             Ok(directory) => meta.apply(directory.as_ref().unwrap_or(&self.root).as_fd()),
-            // A later entry of the archive took its place.
+            // A later archive entry replaced the directory.
             Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => Ok(()),
             Err(errno) => Err(errno.into()),
         }
     }
 
-    /// Gives a directory that the archive says nothing of the beginning of all time.
+    /// Sets an implicit directory's timestamps to the Unix epoch.
     pub(super) fn zero_timestamps(&self, path: &[Vec<u8>]) -> rustix::io::Result<()> {
         let time = Timespec {
             tv_sec: 0,
@@ -424,7 +423,7 @@ impl EntryWriter {
         futimens(directory.as_ref().unwrap_or(&self.root), &times)
     }
 
-    /// Owner and time of what cannot be opened.
+    /// Sets owner and timestamps by name, for symlinks and special files, which cannot be opened.
     fn set_owner_and_times(&self, name: &[u8], meta: &EntryMetadata) -> Result<(), EntryError> {
         let (uid, gid) = meta.owner();
         chownat(self.current_dir(), name, uid, gid, AtFlags::SYMLINK_NOFOLLOW)?;
@@ -436,7 +435,7 @@ impl EntryWriter {
         )?)
     }
 
-    /// Makes room: the last entry of a name counts.
+    /// Unlinks any existing file of that name, so that the last archive entry wins.
     fn remove_existing(&self, name: &[u8]) -> Result<(), EntryError> {
         match unlinkat(self.current_dir(), name, AtFlags::empty()) {
             Ok(()) | Err(Errno::NOENT) => Ok(()),
@@ -453,13 +452,13 @@ fn is_whiteout(stat: &rustix::fs::Stat) -> bool {
 fn not_a_directory(errno: Errno) -> EntryError {
     match errno {
         Errno::LOOP | Errno::NOTDIR => {
-            EntryError::Rejected("lies below what is not a directory of the layer")
+            EntryError::Rejected("has a parent that is not a directory in the layer")
         }
         errno => errno.into(),
     }
 }
 
-/// Opens a directory of the layer; `None` is the place itself.
+/// Opens a directory beneath `from`. Returns `None` for an empty path, meaning `from` itself.
 fn open_directory(
     from: BorrowedFd<'_>,
     path: &[Vec<u8>],

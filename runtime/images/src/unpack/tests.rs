@@ -1,4 +1,4 @@
-//! Archives of friends and of strangers, unpacked into a directory whose neighbours must stay as they are.
+//! Unpacks valid and malicious archives, and checks that nothing outside the target directory changes.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use super::{ArchiveLimits, unpack};
 
-/// Writes archives as they should not be.
+/// A raw tar builder that can produce malformed archives.
 #[derive(Default)]
 pub(crate) struct RawTarBuilder(Vec<u8>);
 
@@ -99,7 +99,7 @@ impl RawTarBuilder {
     }
 }
 
-/// A directory with a layer in it, and beside it what nobody may touch.
+/// A temporary directory with a layer and a sibling directory that must stay untouched.
 struct LayerSandbox {
     directory: TempDir,
 }
@@ -129,7 +129,7 @@ impl LayerSandbox {
         let root = File::open(self.layer()).unwrap();
         let result = unpack(archive, root.into(), limits).map_err(|error| error.to_string());
         let outside: Vec<_> = fs::read_dir(self.directory.path()).unwrap().collect();
-        assert_eq!(outside.len(), 2, "something was made beside the layer");
+        assert_eq!(outside.len(), 2, "a file was created outside the layer");
         assert_eq!(
             fs::read_dir(self.directory.path().join("outside"))
                 .unwrap()
@@ -143,7 +143,7 @@ impl LayerSandbox {
     }
 }
 
-/// Unpacks, and expects success or this error.
+/// Unpacks the archive and asserts success or the given error.
 fn check(archive: RawTarBuilder, expected: Result<(), &str>) -> LayerSandbox {
     let sandbox = LayerSandbox::new();
     let result = sandbox.unpack(&archive.finish()).map(drop);
@@ -349,14 +349,14 @@ fn symlinks_are_not_followed() {
             RawTarBuilder::default()
                 .symlink("way", target)
                 .file("way/new", "x"),
-            Err("entry \"way/new\" lies below what is not a directory of the layer"),
+            Err("entry \"way/new\" has a parent that is not a directory in the layer"),
         );
         check(
             RawTarBuilder::default()
                 .directory("a")
                 .symlink("a/way", target)
                 .file("a/way/b/new", "x"),
-            Err("entry \"a/way/b/new\" lies below what is not a directory of the layer"),
+            Err("entry \"a/way/b/new\" has a parent that is not a directory in the layer"),
         );
     }
     let sandbox = check(
@@ -386,7 +386,7 @@ fn symlinks_are_not_followed() {
 #[test]
 fn hard_links_cannot_escape_the_layer() {
     let escapes = Err("entry \"hard\" leads out of the layer");
-    let invalid_target = Err("entry \"hard\" links to what is not a file of the layer");
+    let invalid_target = Err("entry \"hard\" links to a target that is not a file in the layer");
     check(
         RawTarBuilder::default().hard_link("hard", "../outside/secret"),
         escapes,
@@ -408,7 +408,7 @@ fn hard_links_cannot_escape_the_layer() {
         RawTarBuilder::default()
             .symlink("way", "../outside")
             .hard_link("hard", "way/secret"),
-        Err("entry \"hard\" lies below what is not a directory of the layer"),
+        Err("entry \"hard\" has a parent that is not a directory in the layer"),
     );
     let sandbox = check(
         RawTarBuilder::default()
@@ -454,7 +454,7 @@ fn whiteouts_are_converted_to_overlayfs_format() {
     assert_eq!(fs::read_dir(layer.join("d")).unwrap().count(), 3);
     assert_eq!(fs::read_dir(layer.join("o")).unwrap().count(), 0);
     for name in [".wh.", ".wh..", ".wh..."] {
-        let message = format!("entry {name:?} is a whiteout of nothing");
+        let message = format!("entry {name:?} is a whiteout without a target");
         check(RawTarBuilder::default().file(name, ""), Err(&message));
     }
     check(
@@ -467,7 +467,7 @@ fn whiteouts_are_converted_to_overlayfs_format() {
                 .with(329, b"0000000\0")
                 .with(337, b"0000000\0"),
         ),
-        Err("entry \"x\" is the device by which overlay hides files"),
+        Err("entry \"x\" is an overlayfs whiteout device"),
     );
 }
 
@@ -512,7 +512,7 @@ fn invalid_entry_sizes_are_rejected() {
     let truncated = Err("cannot be read: it ends within an entry");
     check(header("00000100000\0").content(b"short"), truncated);
     check(header("77777777777\0").content(b"short"), truncated);
-    // What fills the last block may be missing: all content has come.
+    // Missing padding in the last block is accepted, since the content is complete.
     let sandbox = LayerSandbox::new();
     let mut cut = RawTarBuilder::default().file("f", "content").0;
     cut.truncate(512 + "content".len());
@@ -521,12 +521,9 @@ fn invalid_entry_sizes_are_rejected() {
     let negative = RawTarBuilder::default().header(Header::new(b'0', "f", "").with(124, &[0xff; 12]));
     check(negative, Err("a negative number in a header"));
     let huge = RawTarBuilder::default().header(Header::new(b'0', "f", "").with(124, &[0xbf; 12]));
-    check(huge, Err("a number that is none, in a header"));
-    check(
-        header("0000000008\0\0"),
-        Err("a number that is none, in a header"),
-    );
-    check(header("-0000000001\0"), Err("a number that is none, in a header"));
+    check(huge, Err("an invalid number in a header"));
+    check(header("0000000008\0\0"), Err("an invalid number in a header"));
+    check(header("-0000000001\0"), Err("an invalid number in a header"));
     let two = RawTarBuilder::default().pax_records(b'x', &[("size", b"3")]);
     check(
         two.header(Header::new(b'0', "f", "00000000005\0"))
@@ -616,7 +613,7 @@ fn ambiguous_headers_are_rejected() {
     );
     let mut hidden = RawTarBuilder::default().file("f", "");
     hidden.0.extend_from_slice(&[0; 512]);
-    check(hidden.file("g", ""), Err("entries behind an empty block"));
+    check(hidden.file("g", ""), Err("entries after an empty block"));
     let sandbox = LayerSandbox::new();
     let mut damaged = RawTarBuilder::default().file("f", "").finish();
     damaged[0] ^= 1;
@@ -673,7 +670,7 @@ fn compression_does_not_change_the_layer() {
     let mut xz = liblzma::write::XzEncoder::new(Vec::new(), 1);
     xz.write_all(&plain).unwrap();
     let zstd = |bytes: &[u8]| compress_to_vec(bytes, CompressionLevel::Fastest);
-    // In two frames, with one between them that says nothing.
+    // Two zstd frames with a skippable frame between them.
     let (head, rest) = plain.split_at(700);
     let frames = [zstd(head), b"\x5f\x2a\x4d\x18\x02\0\0\0no".to_vec(), zstd(rest)].concat();
     for packed in [bzip2.finish().unwrap(), xz.finish().unwrap(), frames] {
@@ -715,7 +712,7 @@ fn sparse_files_stay_sparse() {
         let found = layer.layer().join("holes");
         assert!(
             fs::read(&found).unwrap() == expected,
-            "{form:?} has other content"
+            "{form:?} has the wrong content"
         );
         assert!(found.metadata().unwrap().blocks() < 2048, "{form:?} has no holes");
     }
@@ -748,7 +745,7 @@ fn empty_archive_gives_empty_layer() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
-    /// Whatever the bytes, the neighbours stay as they are and nothing panics.
+    /// Random corruption must never cause a panic or a write outside the layer.
     #[test]
     fn random_corruption_is_contained(changes in prop::collection::vec((0_usize..4096, any::<u8>()), 1..6), fix_checksum in any::<bool>()) {
         let mut archive = RawTarBuilder::default()

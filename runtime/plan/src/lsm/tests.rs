@@ -1,4 +1,4 @@
-//! Tables of profiles and labels.
+//! Table-driven tests for SELinux labels.
 
 use super::*;
 
@@ -138,7 +138,7 @@ fn mcs_levels_are_unique_category_pairs() {
     assert_eq!(level(last), "s0:c1020,c1021");
     let mut taken = BTreeSet::new();
     for _ in 0..300 {
-        // The same beginning each time.
+        // The same container ID makes every search start at the same level.
         assert!(taken.insert(free_level("ffffffff00", &taken).unwrap()));
     }
     let all_levels = (0..=last).map(level).collect::<BTreeSet<_>>();

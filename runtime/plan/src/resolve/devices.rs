@@ -1,4 +1,4 @@
-//! Devices of the host, and rules for devices.
+//! Validates requested host devices and device cgroup rules.
 
 use berth_wire::docker::{DeviceMapping, HostConfig};
 
@@ -7,7 +7,7 @@ use crate::error::PlanError;
 use crate::spec::DeviceRequest;
 use crate::step::{DeviceKind, DeviceRule};
 
-/// Devices and rules of one container: the program for version 2 of cgroups holds about so many.
+/// Maximum devices, and device rules, per container. The cgroup v2 BPF program holds about this many.
 const MAX_DEVICES: usize = 128;
 
 pub(super) fn device_requests(host: &HostConfig) -> Result<Vec<DeviceRequest>, PlanError> {
@@ -46,7 +46,7 @@ fn device_request(mapping: &DeviceMapping) -> Result<DeviceRequest, PlanError> {
     })
 }
 
-/// Each of `r`, `w` and `m` at most once.
+/// Parses device permissions: each of `r`, `w` and `m` at most once.
 fn parse_access(text: &str) -> Option<(bool, bool, bool)> {
     let (mut read, mut write, mut mknod) = (false, false, false);
     for ch in text.chars() {
@@ -75,7 +75,7 @@ pub(super) fn rules(host: &HostConfig) -> Result<Vec<DeviceRule>, PlanError> {
     Ok(rules)
 }
 
-/// `c 1:3 rwm`; `a` for both kinds, `*` for all numbers.
+/// Parses a device cgroup rule such as `c 1:3 rwm`. `a` means both device types, `*` any number.
 fn rule(text: &str) -> Option<Vec<DeviceRule>> {
     let fields: Vec<&str> = text.split(' ').collect();
     let [kind, numbers, access] = fields.as_slice() else {

@@ -1,17 +1,17 @@
-//! Names: extra lines of `/etc/hosts`, and replaced parts of `/etc/resolv.conf`.
+//! Validates extra `/etc/hosts` entries and `/etc/resolv.conf` overrides.
 
 use berth_wire::docker::HostConfig;
 
 use crate::error::PlanError;
 use crate::spec::{Dns, ExtraHost, Network};
 
-/// Entries of each list; more are refused.
+/// Maximum entries in each DNS or extra hosts list.
 const MAX_ENTRIES: usize = 1024;
 
-/// The address of the host itself as the container sees it.
+/// Special `ExtraHosts` value that resolves to the host's address.
 const HOST_GATEWAY: &str = "host-gateway";
 
-/// `name:address`; the address may have colons itself.
+/// Parses `name:address` entries. The address may contain colons.
 pub(super) fn extra_hosts(requested: &[String], network: Network) -> Result<Vec<ExtraHost>, PlanError> {
     check_entry_limit(requested)?;
     let parse_entry = |text: &String| {
@@ -88,7 +88,9 @@ fn is_token(text: &str) -> bool {
 
 fn check_entry_limit(list: &[String]) -> Result<(), PlanError> {
     if list.len() > MAX_ENTRIES {
-        return Err(PlanError::Limit("too many entries for names: the limit is 1024"));
+        return Err(PlanError::Limit(
+            "too many DNS or extra host entries: the limit is 1024",
+        ));
     }
     Ok(())
 }

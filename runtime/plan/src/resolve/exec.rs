@@ -1,4 +1,4 @@
-//! From a request for another process in a container to its specification.
+//! Converts an exec request into an exec spec.
 
 use berth_wire::docker::{ExecConfig, ExecStart};
 
@@ -8,10 +8,11 @@ use crate::error::PlanError;
 use crate::spec::{ExecSpec, Spec};
 use crate::step::Stdin;
 
-/// Checks and completes an exec request for a container. The size in the start request is the newer one.
+/// Validates an exec request and fills in defaults. The start request's terminal size takes precedence, being
+/// more recent.
 ///
 /// # Errors
-/// What is not supported, by name, and what cannot be.
+/// If an option is unsupported or invalid.
 pub fn resolve_exec(
     config: &ExecConfig,
     start: &ExecStart,

@@ -8,7 +8,7 @@ use crate::host_features::HostFeatures;
 use crate::lsm::{self, SelinuxLabels};
 use crate::spec::{Ipc, NamespaceMode};
 
-/// None on a host without SELinux.
+/// Returns the container's SELinux labels, or `None` if SELinux is disabled.
 pub(super) fn resolve(
     host: &HostConfig,
     shared: &NamespaceModes,
@@ -23,8 +23,9 @@ pub(super) fn resolve(
     lsm::labels(selinux, &options, || lsm::free_level(id, &context.levels))
 }
 
-/// What stands behind `label=`. Without a word about it the label follows what is shared: whoever shares the processes or
-/// the memory of another container has to be let at them, and the host's are open to no label of a container.
+/// Returns the `label=` security options. By default, a container that shares another's PID or IPC namespace
+/// takes its label to get access. Sharing the host's disables labeling, since no container label may access
+/// those.
 fn options(
     host: &HostConfig,
     shared: &NamespaceModes,

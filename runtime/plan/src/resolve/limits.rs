@@ -1,4 +1,4 @@
-//! Limits: of the control group, and of the process.
+//! Validates cgroup resource limits and ulimits.
 
 use berth_wire::docker::{HostConfig, Ulimit};
 
@@ -7,13 +7,13 @@ use crate::host_features::{HostFeatures, IoWeight};
 use crate::spec::{CpuQuota, Limits};
 use crate::step::Rlimit;
 
-/// Below it a container cannot even start; Docker's.
+/// Docker's minimum memory limit; a container cannot start with less.
 const MIN_MEMORY: u64 = 6 * 1024 * 1024;
 
-/// The period of CPU time unless one is asked for, in microseconds; the kernel's own.
+/// The kernel's default CFS period, in microseconds.
 const DEFAULT_CPU_PERIOD: u64 = 100_000;
 
-/// What the kernel takes for a period, in microseconds.
+/// The CFS periods that the kernel accepts, in microseconds.
 const VALID_CPU_PERIODS: std::ops::RangeInclusive<u64> = 1_000..=1_000_000;
 
 /// The kernel's smallest quota, in microseconds.
@@ -24,13 +24,14 @@ const NANOS_PER_MICRO: u64 = 1_000;
 
 const MAX_SHARES: u64 = 262_144;
 
-/// Bytes of the path of a parent cgroup: with a mount point before it and an id after it the kernel still takes it.
+/// Maximum length of `CgroupParent` in bytes, leaving space for the mount point and container ID within the
+/// kernel's path limit.
 const MAX_CGROUP_PARENT: usize = 512;
 
-/// Bytes of one name in it; the kernel's own bound.
+/// The kernel's limit for one cgroup path component, in bytes.
 const MAX_CGROUP_NAME: usize = 255;
 
-/// The kernel's numbers of resource limits.
+/// Ulimit names and their `RLIMIT_*` numbers.
 const RESOURCES: [(&str, u32); 15] = [
     ("cpu", 0),
     ("fsize", 1),
@@ -54,7 +55,7 @@ pub(super) fn resolve(host: &HostConfig, features: &HostFeatures) -> Result<Limi
     if memory.is_some_and(|memory| memory < MIN_MEMORY) {
         return Err(PlanError::Limit("Minimum memory limit allowed is 6MB"));
     }
-    // Kernels have no such limit any more: a right one is left out, and whoever asked is told so.
+    // Kernel memory limits no longer exist. A valid value is ignored and the client gets a warning.
     if bytes(host.kernel_memory)?.is_some_and(|memory| memory < MIN_MEMORY) {
         return Err(PlanError::Limit("Minimum kernel memory limit allowed is 6MB"));
     }
@@ -75,7 +76,7 @@ pub(super) fn resolve(host: &HostConfig, features: &HostFeatures) -> Result<Limi
         cpuset_cpus: cpuset("cpus", &host.cpuset_cpus, &features.cpu_list)?,
         cpuset_mems: cpuset("mems", &host.cpuset_mems, &features.node_list)?,
         io_weight: io_weight(host.blkio_weight, features)?,
-        // 0 and every negative number mean none.
+        // Zero or a negative value means unlimited.
         pids: host
             .pids_limit
             .and_then(|limit| u64::try_from(limit).ok())
@@ -83,7 +84,7 @@ pub(super) fn resolve(host: &HostConfig, features: &HostFeatures) -> Result<Limi
     })
 }
 
-/// Twice the memory unless the request says otherwise.
+/// The memory+swap limit, which defaults to twice the memory limit.
 fn swap(requested: i64, memory: Option<u64>, features: &HostFeatures) -> Result<Option<u64>, PlanError> {
     let total = match (requested, memory) {
         (-1, _) | (0, None) => return Ok(None),
@@ -145,7 +146,7 @@ fn shares(requested: i64) -> Result<Option<u64>, PlanError> {
     }
 }
 
-/// A weight that the kernel has no place for is left out; whoever asked is told so.
+/// Validates the block I/O weight. Without kernel support it is ignored and the client gets a warning.
 fn io_weight(requested: u16, features: &HostFeatures) -> Result<Option<(IoWeight, u16)>, PlanError> {
     match (requested, features.io_weight) {
         (0, _) | (_, None) => Ok(None),
@@ -200,7 +201,7 @@ fn cpus(host: &HostConfig, features: &HostFeatures) -> Result<CpuQuota, PlanErro
     })?;
     require_cpu_quota(features)?;
     Ok(CpuQuota {
-        // Nanoseconds of a second are the ten-thousandth part of microseconds of a period of 100 ms.
+        // Convert nanoseconds per second to microseconds per 100 ms period, which divides by 10,000.
         quota: Some(nanos / NANOS_PER_MICRO / (1_000_000 / DEFAULT_CPU_PERIOD)),
         period: DEFAULT_CPU_PERIOD,
     })
@@ -216,7 +217,7 @@ fn require_cpu_quota(features: &HostFeatures) -> Result<(), PlanError> {
     }
 }
 
-/// A list of numbers and ranges, all of which must be there.
+/// Validates a cpuset list against the CPUs or memory nodes available on the host.
 fn cpuset(kind: &'static str, text: &str, host_list: &str) -> Result<Option<String>, PlanError> {
     if text.is_empty() {
         return Ok(None);
@@ -225,7 +226,7 @@ fn cpuset(kind: &'static str, text: &str, host_list: &str) -> Result<Option<Stri
         kind,
         value: text.to_owned(),
     })?;
-    // The kernel decides where it does not say what there is.
+    // If the available set is unknown, leave validation to the kernel.
     let available = parse_ranges(host_list).unwrap_or_default();
     let has = |number: u16| available.iter().any(|span| span.contains(&number));
     if !available.is_empty() && !requested.into_iter().flatten().all(has) {
@@ -238,7 +239,7 @@ fn cpuset(kind: &'static str, text: &str, host_list: &str) -> Result<Option<Stri
     Ok(Some(text.to_owned()))
 }
 
-/// Each part of a list such as `0-3,7`.
+/// Parses a list such as `0-3,7` into ranges.
 fn parse_ranges(text: &str) -> Option<Vec<std::ops::RangeInclusive<u16>>> {
     let number = |text: &str| {
         let is_numeric = text.bytes().all(|byte| byte.is_ascii_digit());
@@ -253,7 +254,7 @@ fn parse_ranges(text: &str) -> Option<Vec<std::ops::RangeInclusive<u16>>> {
 }
 
 pub(super) fn rlimits(requested: &[Ulimit]) -> Result<Vec<Rlimit>, PlanError> {
-    // Twice the same: the last one counts, as with the client's flag.
+    // For duplicate names the last wins, as with `--ulimit`.
     let mut limits = std::collections::BTreeMap::new();
     for Ulimit { name, soft, hard } in requested {
         let known = RESOURCES.iter().find(|(known, _)| known == name);
@@ -274,7 +275,7 @@ pub(super) fn rlimits(requested: &[Ulimit]) -> Result<Vec<Rlimit>, PlanError> {
     Ok(limits.into_values().collect())
 }
 
-/// -1 means none.
+/// Converts a ulimit value; -1 means unlimited.
 fn rlimit(name: &str, value: i64) -> Result<u64, PlanError> {
     match value {
         -1 => Ok(u64::MAX),
@@ -286,8 +287,9 @@ fn rlimit(name: &str, value: i64) -> Result<u64, PlanError> {
     }
 }
 
-/// The parent of the control group without the slash before it; none for the engine's own. It begins at the root of each
-/// hierarchy, also without that slash: Docker's begins at the daemon's own group then, which is another in each.
+/// Validates `CgroupParent` and strips the leading slash; `None` means the engine's default. The path always
+/// starts at the hierarchy root. Docker instead resolves a relative path against the daemon's cgroup, which
+/// differs per hierarchy.
 pub(super) fn cgroup_parent(requested: &str) -> Result<Option<String>, PlanError> {
     let invalid = |reason| PlanError::Invalid {
         option: "CgroupParent",

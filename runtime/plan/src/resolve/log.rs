@@ -1,4 +1,4 @@
-//! Where output is kept, and how much of it.
+//! Validates the log driver and its rotation options.
 
 use std::collections::BTreeMap;
 
@@ -8,19 +8,19 @@ use crate::error::PlanError;
 use crate::spec::Log;
 use crate::step::LogLimit;
 
-/// Files of one log; more are refused, so that a reader can open all of them.
+/// Upper limit for `max-file`, so that a reader can open all log files at once.
 const MAX_FILES: u32 = 1000;
 
-/// What the driver `local` keeps unless somebody says otherwise; Docker's.
+/// Default rotation limits of the `local` log driver, as in Docker.
 const LOCAL_DRIVER_LIMITS: LogLimit = LogLimit {
     max_size: 20_000_000,
     max_files: 5,
 };
 
-/// Options that tell more of the container.
+/// Log options that attach container metadata to messages.
 const ATTRIBUTES: [&str; 5] = ["env", "env-regex", "labels", "labels-regex", "tag"];
 
-/// Those of syslog alone.
+/// Options specific to the syslog driver.
 const SYSLOG_OPTIONS: [&str; 3] = ["syslog-address", "syslog-facility", "syslog-format"];
 
 pub(super) fn resolve(host: &HostConfig) -> Result<Log, PlanError> {
@@ -29,7 +29,7 @@ pub(super) fn resolve(host: &HostConfig) -> Result<Log, PlanError> {
     match host.log_config.driver.as_str() {
         "" | "json-file" => stored(rotation_limit("json-file", options, None)?),
         "local" => stored(rotation_limit("local", options, Some(LOCAL_DRIVER_LIMITS))?),
-        // They are kept here too, so that they can be read.
+        // journald and syslog output is also stored locally, so that `docker logs` works.
         "journald" => stored(rotation_limit("journald", options, Some(LOCAL_DRIVER_LIMITS))?),
         "syslog" => {
             let address = options.get("syslog-address").map_or("", String::as_str);
@@ -38,7 +38,7 @@ pub(super) fn resolve(host: &HostConfig) -> Result<Log, PlanError> {
                 return Err(PlanError::Invalid {
                     option: "syslog-address",
                     value: address.to_owned(),
-                    reason: "it begins with udp://, tcp://, unix:// or unixgram://",
+                    reason: "it must start with udp://, tcp://, unix:// or unixgram://",
                 });
             }
             stored(rotation_limit("syslog", options, Some(LOCAL_DRIVER_LIMITS))?)
@@ -80,10 +80,10 @@ fn rotation_limit(
                 }
                 max_files = count;
             }
-            // Full files stay as they are: it is the same to whoever reads them.
+            // Accepted but ignored: rotated files stay uncompressed, which makes no difference to readers.
             "compress" if ["true", "false", "1", "0"].contains(&value.as_str()) => {}
             "compress" => return Err(invalid("neither true nor false")),
-            // Lines go to a file, which holds nobody up; none is ever dropped.
+            // Accepted but ignored: logs go to a file, which does not block the container, and no line is ever dropped.
             "mode" if ["blocking", "non-blocking"].contains(&value.as_str()) => {}
             "mode" => return Err(invalid("neither blocking nor non-blocking")),
             "max-buffer-size" if parse_size(value).is_some() => {}
@@ -101,7 +101,7 @@ fn rotation_limit(
     Ok(max_size.map(|max_size| LogLimit { max_size, max_files }))
 }
 
-/// A size as Docker reads those of logs: thousands, not 1024.
+/// Parses a log size as Docker does, with decimal units (1k = 1000).
 fn parse_size(text: &str) -> Option<u64> {
     let text = text.trim().to_ascii_lowercase();
     let text = text.strip_suffix('b').unwrap_or(&text);

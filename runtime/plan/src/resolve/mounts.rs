@@ -1,4 +1,4 @@
-//! Mounts of the user: binds, tmpfs, and what an image declares as volumes.
+//! Validates user mounts: binds, tmpfs mounts and volumes, including those declared by the image.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path, PathBuf};
@@ -11,10 +11,10 @@ use crate::lsm::{self, Relabel};
 use crate::spec::{MountSource, UserMount, VolumeMount};
 use crate::step::{MountFlags, MountOption, Propagation};
 
-/// Mounts of one container: the stage takes about a thousand steps in all. More are refused.
+/// Maximum mounts per container, since the stage is limited to about 1,000 steps in total.
 const MAX_MOUNTS: usize = 256;
 
-/// Files below `/proc` that may be replaced: what lxcfs provides.
+/// The `/proc` files that may be mounted over: those that lxcfs provides.
 const PROC_FILES: [&str; 8] = [
     "cpuinfo",
     "diskstats",
@@ -26,10 +26,9 @@ const PROC_FILES: [&str; 8] = [
     "uptime",
 ];
 
-/// Places that the system itself is made of: only something of the host can stand there instead.
+/// System mount points that only a bind mount from the host may replace.
 const SYSTEM_MOUNT_POINTS: [&str; 3] = ["/dev", "/dev/pts", "/sys"];
 
-/// Where processes are seen.
 const PROC: &str = "/proc";
 
 pub(super) fn resolve(
@@ -57,7 +56,7 @@ pub(super) fn resolve(
         }
         mounts.push(mount);
     }
-    // What others have gives way to what the request says, and goes before volumes without a name.
+    // Precedence: the request's mounts, then `VolumesFrom` mounts, then anonymous volumes.
     let mut others: Vec<UserMount> = Vec::new();
     for mount in inherited.iter().filter(|mount| !targets.contains(&mount.target)) {
         others.retain(|other| other.target != mount.target);
@@ -65,7 +64,7 @@ pub(super) fn resolve(
     }
     targets.extend(others.iter().map(|mount| mount.target.clone()));
     mounts.extend(others);
-    // Clients name the targets of binds here too.
+    // Clients also list bind mount targets in `Volumes`.
     for text in request.config.volumes.keys().chain(image.volumes.keys()) {
         let path = validate_target(text)?;
         if targets.insert(path.clone()) {
@@ -78,7 +77,7 @@ pub(super) fn resolve(
     Ok(mounts)
 }
 
-/// A volume that nobody has named.
+/// An anonymous volume mounted at `target`.
 fn anonymous(target: PathBuf) -> UserMount {
     UserMount {
         target,
@@ -94,7 +93,7 @@ fn anonymous(target: PathBuf) -> UserMount {
     }
 }
 
-/// An absolute path without `.`, `..` and repeated slashes.
+/// Normalizes an absolute path, removing `.`, `..` and repeated slashes.
 pub(super) fn clean(text: &str) -> Option<PathBuf> {
     let path = Path::new(text);
     if !path.is_absolute() || text.contains('\0') {
@@ -111,12 +110,13 @@ pub(super) fn clean(text: &str) -> Option<PathBuf> {
     Some(clean)
 }
 
-/// The place of a mount, if something may be mounted there.
+/// Validates and normalizes a mount target.
 fn validate_target(text: &str) -> Result<PathBuf, PlanError> {
     validate_target_for(text, None)
 }
 
-/// The same for a path of the host. The host's own devices, `/sys` and `/proc` may take the place of the container's.
+/// Validates a mount target, given the host source if it is a bind mount. Bind mounts may replace `/dev`,
+/// `/sys` and `/proc`.
 fn validate_target_for(text: &str, host_path: Option<&Path>) -> Result<PathBuf, PlanError> {
     let invalid = |reason| PlanError::MountTarget {
         target: text.to_owned(),
@@ -139,7 +139,7 @@ fn validate_target_for(text: &str, host_path: Option<&Path>) -> Result<PathBuf, 
     Ok(path)
 }
 
-/// What is wrong with a mount, with the type of the mount.
+/// Wraps an error with the mount type.
 fn mount_error(kind: &str, reason: PlanError) -> PlanError {
     PlanError::InvalidMount {
         kind: kind.to_owned(),
@@ -147,7 +147,7 @@ fn mount_error(kind: &str, reason: PlanError) -> PlanError {
     }
 }
 
-/// What is wrong with a bind, with its text.
+/// Wraps an error with the bind specification.
 fn bind_error(text: &str, kind: &str, reason: PlanError) -> PlanError {
     PlanError::Bind {
         text: text.to_owned(),
@@ -155,7 +155,7 @@ fn bind_error(text: &str, kind: &str, reason: PlanError) -> PlanError {
     }
 }
 
-/// `source:target[:options]`
+/// Parses a bind specification: `source:target[:options]`.
 fn parse_bind(text: &str, features: &HostFeatures) -> Result<UserMount, PlanError> {
     let parts: Vec<&str> = text.split(':').collect();
     let (source, destination, options) = match parts.as_slice() {
@@ -203,7 +203,7 @@ fn parse_bind(text: &str, features: &HostFeatures) -> Result<UserMount, PlanErro
     })
 }
 
-/// What stands behind the second colon of a bind.
+/// The options part of a bind specification.
 struct BindMode {
     read_only: bool,
     copy: bool,
@@ -211,8 +211,8 @@ struct BindMode {
     relabel: Option<Relabel>,
 }
 
-/// How mounts travel that nobody has said anything about. What holds the engine's own mounts, or is among them, follows the host: a
-/// container that kept its copies would keep the layers of others from being unmounted.
+/// The default mount propagation. A path that contains or is inside the engine's data directory uses slave
+/// propagation: private copies of those mounts would keep other containers' layers from being unmounted.
 fn default_propagation(path: &Path, features: &HostFeatures) -> Propagation {
     let data = &features.data_dir;
     let overlaps = data.is_absolute() && (data.starts_with(path) || path.starts_with(data));
@@ -223,7 +223,7 @@ fn default_propagation(path: &Path, features: &HostFeatures) -> Propagation {
     }
 }
 
-/// Each kind of option at most once. Without a path of the host it is about a volume.
+/// Parses bind options, allowing each kind at most once. `host_path` is `None` for a volume.
 fn mode(text: &str, host_path: Option<&Path>, features: &HostFeatures) -> Result<BindMode, PlanError> {
     let volume = host_path.is_none();
     let mut mode = BindMode {
@@ -239,7 +239,7 @@ fn mode(text: &str, host_path: Option<&Path>, features: &HostFeatures) -> Result
                 mode.read_only = option == "ro";
                 &mut access
             }
-            // Labels of SELinux: nothing to do when it is off.
+            // SELinux relabeling; ignored when SELinux is disabled.
             "z" | "Z" => {
                 let relabel_mode = if option == "z" {
                     Relabel::Shared
@@ -279,10 +279,10 @@ fn parse_propagation(name: &str) -> Option<Propagation> {
     }
 }
 
-/// A name that a volume can have.
+/// Validates a volume name.
 ///
 /// # Errors
-/// Why it cannot be one.
+/// If the name is too short, too long or has invalid characters.
 pub fn volume_name(text: &str) -> Result<String, PlanError> {
     /// The kernel's limit for the name of a directory.
     const MAX_NAME_BYTES: usize = 255;
@@ -300,7 +300,7 @@ pub fn volume_name(text: &str) -> Result<String, PlanError> {
     Ok(text.to_owned())
 }
 
-/// An entry of `Mounts`.
+/// Converts an entry of `HostConfig.Mounts`.
 fn mount(mount: &Mount, features: &HostFeatures) -> Result<UserMount, PlanError> {
     let invalid = |reason| PlanError::MountConfig {
         kind: mount.kind.clone(),
@@ -394,7 +394,7 @@ fn volume_source(mount: &Mount) -> Result<MountSource, PlanError> {
             value: driver.name,
         });
     }
-    // A link in the volume could lead it anywhere.
+    // `Subpath` is unsupported because a symlink in the volume could redirect it anywhere.
     if !options.subpath.is_empty() {
         return Err(PlanError::Unsupported(
             "a part of a volume (VolumeOptions.Subpath)",
@@ -426,7 +426,7 @@ fn tmpfs_options(requested: &TmpfsOptions) -> Result<Vec<MountOption>, PlanError
     Ok(options)
 }
 
-/// An entry of `Tmpfs`: options as `mount -o` takes them.
+/// Converts an entry of `HostConfig.Tmpfs`, with options in `mount -o` syntax.
 fn tmpfs(path: &str, text: &str) -> Result<UserMount, PlanError> {
     let mut flags = crate::mounts::system_mount_flags();
     let mut options = Vec::new();

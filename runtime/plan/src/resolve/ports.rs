@@ -1,4 +1,4 @@
-//! Published ports.
+//! Validates port bindings.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -9,15 +9,15 @@ use crate::error::PlanError;
 use crate::spec::{Network, PublishedPort};
 use crate::step::Protocol;
 
-/// Ports of one container that sockets hold, one for each family. Where there are more, those that follow each other are led by rules
-/// of the kernel alone; what is left over beyond this is refused.
+/// Maximum ports reserved with sockets, per container and IP family. Above this, consecutive ports are merged
+/// into ranges that use only forwarding rules. If there are still too many entries, the request fails.
 const MAX_RESERVED_PORTS: usize = 4096;
 
-/// Ports of one container that are published, for each family: all that both protocols have. More are refused.
+/// Maximum published ports per container and IP family: all TCP and UDP ports.
 const MAX_PUBLISHED: usize = 2 * 65_535;
 
-/// Bindings in the order of ports. Only a container on the bridge has any: with the host's network its ports are the
-/// host's already, without a network there are none.
+/// Returns the port bindings, sorted by container port. Only bridge networking has any; the `host` and `none`
+/// modes publish nothing.
 pub(super) fn resolve(
     request: &CreateRequest,
     image: &ImageConfig,
@@ -86,16 +86,17 @@ pub(super) fn resolve(
     Ok(ranges)
 }
 
-/// How many there are of the family that has more.
+/// The number of IPv4 or IPv6 bindings, whichever is larger.
 fn max_per_family(ports: &[PublishedPort]) -> usize {
     let ipv6_count = ports.iter().filter(|port| port.host_ip.is_ipv6()).count();
     ipv6_count.max(ports.len() - ipv6_count)
 }
 
-/// Takes ports together that follow each other on both sides. They come in the order of the container's ports.
+/// Merges bindings whose host and container ports are both consecutive into ranges. The input must be sorted
+/// by container port.
 fn merge_into_ranges(ports: Vec<PublishedPort>) -> Vec<PublishedPort> {
     let mut ranges: Vec<PublishedPort> = Vec::new();
-    // The last row of those that have an address and the distance between both sides in common.
+    // Index of the latest range for each protocol, host address and host-to-container port offset.
     let mut last: BTreeMap<(Protocol, IpAddr, u16), usize> = BTreeMap::new();
     for port in ports {
         if port.host_port == 0 || port.last_port > 0 {
@@ -129,7 +130,7 @@ fn parse_single_port(option: &'static str, text: &str) -> Result<(u16, Protocol)
     }
 }
 
-/// `80`, `80/tcp`, `8000-8010/udp`
+/// Parses `80`, `80/tcp` or `8000-8010/udp`.
 fn parse_port_range(option: &'static str, text: &str) -> Result<Vec<(u16, Protocol)>, PlanError> {
     let invalid = |reason| PlanError::Invalid {
         option,
@@ -158,7 +159,7 @@ fn number(text: &str) -> Option<u16> {
         .then(|| text.parse().ok())?
 }
 
-/// A port, or the first and the last of a range.
+/// Parses a host port or port range into `(first, last)`; `last` is 0 for a single port.
 fn host_port(text: &str) -> Result<(u16, u16), PlanError> {
     if text.is_empty() {
         return Ok((0, 0));
@@ -176,7 +177,7 @@ fn host_port(text: &str) -> Result<(u16, u16), PlanError> {
     })
 }
 
-/// Where a port without an address of the host is published.
+/// The wildcard addresses used when a binding has no `HostIp`.
 const WILDCARD_ADDRESSES: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::UNSPECIFIED),
     IpAddr::V6(Ipv6Addr::UNSPECIFIED),
@@ -191,6 +192,6 @@ fn addresses(text: &str) -> Result<Vec<IpAddr>, PlanError> {
         value: text.to_owned(),
         reason: "not an IP address",
     })?;
-    // An IPv4 address in IPv6 dress is one of IPv4.
+    // Treat an IPv4-mapped IPv6 address as IPv4.
     Ok(vec![address.to_canonical()])
 }

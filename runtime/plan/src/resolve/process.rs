@@ -1,4 +1,4 @@
-//! The process: its command, environment, names and settings.
+//! Resolves a container's command, environment, hostname and sysctls.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -12,13 +12,13 @@ use crate::error::PlanError;
 use crate::host_features::HostFeatures;
 use crate::spec::{Ipc, Network};
 
-/// Where commands are looked for unless somebody says otherwise.
+/// The default `DEFAULT_PATH`.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// The kernel's limit for host and domain names, in bytes.
 const NAME_LIMIT: usize = 64;
 
-/// Kernel settings that belong to the container's own namespaces.
+/// The `kernel.*` sysctls that are namespaced, and therefore allowed.
 const NAMESPACED_SYSCTLS: [&str; 9] = [
     "kernel.domainname",
     "kernel.msgmax",
@@ -31,8 +31,8 @@ const NAMESPACED_SYSCTLS: [&str; 9] = [
     "kernel.shmmni",
 ];
 
-/// Entrypoint and arguments. An entrypoint of the request drops the image's arguments too; one empty word is an
-/// entrypoint of nothing.
+/// Builds argv from `Entrypoint` and `Cmd`. Overriding the entrypoint also discards the image's `Cmd`; `[""]`
+/// clears the entrypoint.
 pub(super) fn command(config: &ContainerConfig, image: &ImageConfig) -> Result<Vec<String>, PlanError> {
     let non_empty = |args: &Option<Words>| args.clone().filter(|args| !args.0.is_empty());
     let (mut entrypoint, mut arguments) = (non_empty(&config.entrypoint), non_empty(&config.cmd));
@@ -58,7 +58,7 @@ pub(super) fn command(config: &ContainerConfig, image: &ImageConfig) -> Result<V
     Ok(command)
 }
 
-/// Defaults, the request's variables, then those of the image that the request does not name.
+/// Builds the environment: defaults, the request's variables, then image variables that the request does not override.
 pub(super) fn environment(
     config: &ContainerConfig,
     image: &ImageConfig,
@@ -75,7 +75,7 @@ pub(super) fn environment(
     merge_env(&defaults, &overrides)
 }
 
-/// Variables with others in their places. A name without a value takes the variable away.
+/// Applies `overrides` to `env`, keeping the order. A name without `=` unsets the variable.
 pub(super) fn merge_env(env: &[String], overrides: &[String]) -> Result<Vec<String>, PlanError> {
     let key = |variable: &str| variable.split('=').next().unwrap_or_default().to_owned();
     let mut env = env.to_vec();
@@ -108,7 +108,7 @@ pub(super) fn working_dir(config: &ContainerConfig, image: &ImageConfig) -> Resu
     clean(path).ok_or_else(|| PlanError::WorkingDirectory(path.to_owned()))
 }
 
-/// The first digits of the id unless one is given; with the host's network the host's name.
+/// The requested hostname. Defaults to the short container ID, or to the host's name on the host network.
 pub(super) fn hostname(
     requested: &str,
     network: Network,
@@ -146,7 +146,7 @@ fn validate_uts_name(option: &'static str, requested: &str) -> Result<String, Pl
     Ok(requested.to_owned())
 }
 
-/// 0 when nobody asks for one.
+/// The stop signal's number, or 0 if none is configured.
 pub(super) fn stop_signal(config: &ContainerConfig, image: &ImageConfig) -> Result<u8, PlanError> {
     match (config.stop_signal.as_str(), image.stop_signal.as_str()) {
         ("", "") => Ok(0),
@@ -154,7 +154,7 @@ pub(super) fn stop_signal(config: &ContainerConfig, image: &ImageConfig) -> Resu
     }
 }
 
-/// Names as paths below `/proc/sys`.
+/// Validates sysctls and converts their names to paths under `/proc/sys`.
 pub(super) fn sysctls(
     requested: &BTreeMap<String, String>,
     network: Network,
@@ -178,7 +178,7 @@ pub(super) fn sysctls(
         if !is_network && (if is_uts { host_uts } else { *ipc == Ipc::Host }) {
             return Err(PlanError::SharedSysctl(name.clone()));
         }
-        // Some readers of settings take a plus sign or a line break for the begin of the next one.
+        // Some sysctl parsers treat `+` or a newline as the start of another setting.
         if value.contains(['+', '\n', '\r', '\0']) {
             return Err(PlanError::Invalid {
                 option: "Sysctls",

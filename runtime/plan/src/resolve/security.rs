@@ -1,4 +1,4 @@
-//! Security options, and the paths that are hidden or read-only.
+//! Resolves security options, masked paths and read-only paths.
 
 use std::path::PathBuf;
 
@@ -10,7 +10,7 @@ use crate::error::PlanError;
 use crate::host_features::HostFeatures;
 use crate::lsm;
 
-/// What is hidden from a container by default: docker's list. The engine reports it, so a request may send it back.
+/// Docker's default masked paths. The engine reports this list, so a client may send it back in a request.
 pub const MASKED_PATHS: [&str; 11] = [
     "/proc/asound",
     "/proc/acpi",
@@ -25,10 +25,10 @@ pub const MASKED_PATHS: [&str; 11] = [
     "/sys/firmware",
 ];
 
-/// Hidden whenever anything is: it tells from outside what others compute.
+/// Masked whenever any path is: power readings are a side channel into other workloads.
 const POWERCAP_PATH: &str = "/sys/devices/virtual/powercap";
 
-/// What a container cannot change by default: docker's list.
+/// Docker's default read-only paths.
 pub const READ_ONLY_PATHS: [&str; 5] = [
     "/proc/bus",
     "/proc/fs",
@@ -37,14 +37,14 @@ pub const READ_ONLY_PATHS: [&str; 5] = [
     "/proc/sysrq-trigger",
 ];
 
-/// Hidden and read-only paths of one container; more are refused.
+/// Maximum masked paths, and read-only paths, per container.
 const MAX_PATHS: usize = 128;
 
-/// What security options come to.
+/// Parsed `SecurityOpt` values.
 #[derive(Debug)]
 pub(super) struct Security {
     pub(super) seccomp: bool,
-    /// A filter of one's own, as JSON.
+    /// A custom seccomp profile, as JSON.
     pub(super) profile: Option<String>,
     pub(super) no_new_privileges: bool,
     /// An AppArmor profile.
@@ -53,7 +53,7 @@ pub(super) struct Security {
 
 pub(super) fn resolve(host: &HostConfig, features: &HostFeatures) -> Result<Security, PlanError> {
     let mut security = Security {
-        // Without a word about it a privileged container has no filter.
+        // Privileged containers have no seccomp filter by default.
         seccomp: !host.privileged,
         profile: None,
         no_new_privileges: false,
@@ -74,7 +74,7 @@ pub(super) fn resolve(host: &HostConfig, features: &HostFeatures) -> Result<Secu
             }
             ("apparmor", Some(profile)) => security.apparmor = Some(apparmor(profile, features)?),
             ("label", Some("disable")) => {}
-            // Nothing to do on a host without SELinux, as with `:z`.
+            // Ignored on a host without SELinux, like `:z`.
             ("label", Some(label)) if is_label(label) => {
                 if features.selinux.is_some() && label == "nested" {
                     return Err(PlanError::Unsupported("a nested SELinux label"));
@@ -93,13 +93,13 @@ pub(super) fn resolve(host: &HostConfig, features: &HostFeatures) -> Result<Secu
         return Err(PlanError::NoSeccomp);
     }
     if let (Some(profile), Some(architecture)) = (&security.profile, features.architecture) {
-        // It is made again at every start; what is wrong with it is said now.
+        // The filter is compiled at every start. Compile it now too, to report errors at create time.
         crate::seccomp::compile_custom(profile, architecture, u64::MAX, features)?;
     }
     Ok(security)
 }
 
-/// No profile is a profile everywhere; another one has to be loaded.
+/// Validates an AppArmor profile name. `unconfined` is always accepted; any other profile must be loaded.
 fn apparmor(profile: &str, features: &HostFeatures) -> Result<String, PlanError> {
     if profile != lsm::UNCONFINED && features.apparmor.is_none() {
         return Err(PlanError::Unsupported(
@@ -110,7 +110,7 @@ fn apparmor(profile: &str, features: &HostFeatures) -> Result<String, PlanError>
     Ok(profile.to_owned())
 }
 
-/// What its root user has: everything in privileged mode.
+/// The capabilities of the container's root user; all available ones in privileged mode.
 pub(super) fn capabilities(host: &HostConfig, features: &HostFeatures) -> Result<u64, PlanError> {
     if host.privileged {
         return Ok(capabilities::grantable(features));
@@ -144,7 +144,8 @@ pub(super) fn readonly_paths(host: &HostConfig) -> Result<Vec<PathBuf>, PlanErro
     paths(host.readonly_paths.as_deref(), &READ_ONLY_PATHS)
 }
 
-/// A list replaces the default; the empty one leaves everything open, which `systempaths=unconfined` means.
+/// An explicit list replaces the defaults. An empty list restricts nothing, which is how clients send
+/// `systempaths=unconfined`.
 fn paths(requested: Option<&[String]>, default: &[&str]) -> Result<Vec<PathBuf>, PlanError> {
     let Some(requested) = requested else {
         return Ok(default.iter().map(PathBuf::from).collect());

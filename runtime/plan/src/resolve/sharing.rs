@@ -1,4 +1,4 @@
-//! Namespaces that are not the container's own.
+//! Resolves namespaces shared with the host or another container.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,28 +8,28 @@ use crate::error::PlanError;
 use crate::host_features::HostFeatures;
 use crate::spec::{Ipc, NamespaceMode, Network};
 
-/// Modes that name another container begin with this.
+/// Prefix of namespace modes that reference another container.
 const CONTAINER_PREFIX: &str = "container:";
 
-/// What is known of the other containers that a request names.
+/// Data about other containers that is needed to resolve a create request.
 #[derive(Debug, Clone, Default)]
 pub struct ResolveContext {
-    /// The id of each container that a mode names, by the word for it.
+    /// Maps each `container:` reference in the request to a container ID.
     pub ids: BTreeMap<String, String>,
     /// The host name of the container whose network is joined.
     pub hostname: Option<String>,
-    /// Those of them whose users are the host's.
+    /// IDs of the referenced containers that use the host's user namespace.
     pub host_users: Vec<String>,
-    /// Mounts of other containers, in their order; what the request has on the same place goes before.
+    /// `VolumesFrom` mounts, in order. The request's own mounts take precedence at the same target.
     pub inherited: Vec<crate::spec::UserMount>,
-    /// SELinux: the label of each container's processes, by its id.
+    /// SELinux process labels, by container ID.
     pub labels: BTreeMap<String, String>,
-    /// SELinux: the levels that containers have.
+    /// The SELinux MCS levels already in use.
     pub levels: BTreeSet<String>,
 }
 
 impl ResolveContext {
-    /// The id that a word stands for; the word itself when it is not known.
+    /// Resolves a container reference to its ID. An unknown reference is returned unchanged.
     fn id(&self, reference: &str) -> String {
         self.ids
             .get(reference)
@@ -38,7 +38,7 @@ impl ResolveContext {
     }
 }
 
-/// The words for other containers in the modes of a request.
+/// The containers referenced by the request's network, PID and IPC modes.
 #[must_use]
 pub fn referenced_containers(request: &CreateRequest) -> Vec<&str> {
     let host = &request.host_config;
@@ -48,7 +48,7 @@ pub fn referenced_containers(request: &CreateRequest) -> Vec<&str> {
         .collect()
 }
 
-/// Whose processes, IPC and names a container has.
+/// A container's PID, IPC, UTS and network namespace modes.
 #[derive(Debug)]
 pub(super) struct NamespaceModes {
     pub(super) processes: NamespaceMode,
@@ -106,7 +106,7 @@ pub(super) fn resolve(
     })
 }
 
-/// What belongs to a namespace cannot be chosen for one that is somebody else's.
+/// Rejects options that would configure a namespace owned by the host or another container.
 fn check_conflicts(request: &CreateRequest, host_uts: bool, joined: bool) -> Result<(), PlanError> {
     let (config, host) = (&request.config, &request.host_config);
     let is_non_empty = |list: &Option<Vec<String>>| list.as_ref().is_some_and(|list| !list.is_empty());
@@ -143,8 +143,9 @@ fn check_conflicts(request: &CreateRequest, host_uts: bool, joined: bool) -> Res
     Ok(())
 }
 
-/// What does not go together with users of its own; the words are Docker's as far as Docker refuses it. A namespace of
-/// another container is to be had only with the one that it belongs to, which comes with its network.
+/// Rejects options that conflict with user namespace remapping, using Docker's messages where it has them.
+/// Joining another container's PID or IPC namespace requires its user namespace, which is joined together
+/// with its network.
 pub(super) fn check_userns_conflicts(
     host: &HostConfig,
     features: &HostFeatures,
@@ -158,7 +159,7 @@ pub(super) fn check_userns_conflicts(
     let other = |id: &str| shared.network_of.as_deref() != Some(id);
     let foreign = matches!(&shared.processes, NamespaceMode::Container(id) if other(id))
         || matches!(&shared.ipc, Ipc::Container(id) if other(id));
-    // The others share nothing that it does not.
+    // Checking the network's owner is enough, since PID and IPC may be shared only with that container.
     let with_host = shared
         .network_of
         .as_ref()
@@ -196,7 +197,7 @@ pub(super) fn check_userns_conflicts(
     Ok(())
 }
 
-/// The network that the request asks for.
+/// The requested network mode.
 pub(super) fn network(request: &CreateRequest) -> Result<Network, PlanError> {
     let mode = request.host_config.network_mode.as_str();
     if request.config.network_disabled {
@@ -207,7 +208,7 @@ pub(super) fn network(request: &CreateRequest) -> Result<Network, PlanError> {
         "none" => Ok(Network::None),
         "host" => Ok(Network::Host),
         other if other.starts_with(CONTAINER_PREFIX) => Ok(Network::Joined),
-        // A network that somebody made, by name or id.
+        // A user-defined network, by name or ID.
         _ => Ok(Network::Bridge),
     }
 }

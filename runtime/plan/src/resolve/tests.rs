@@ -1,4 +1,4 @@
-//! Tables for what the plans in `tests/` do not show.
+//! Table-driven tests for cases that the golden plans in `tests/` do not cover.
 
 use std::path::PathBuf;
 
@@ -125,7 +125,7 @@ fn capabilities_are_limited_by_the_daemon_and_the_kernel() {
         ..features()
     };
     assert_eq!(set(all, &highest), u64::MAX);
-    // What is both added and dropped is added; all that is added is what is not dropped.
+    // A capability that is both added and dropped is kept. Adding `ALL` grants all but those dropped by name.
     assert_eq!(
         set(
             r#"{"HostConfig":{"CapAdd":["CHOWN"],"CapDrop":["CHOWN"]}}"#,
@@ -227,7 +227,7 @@ fn mount_host_and_port_counts_are_limited() {
             &format!(r#"{{"HostConfig":{{"ExtraHosts":[{hosts}]}}}}"#),
             &features
         ),
-        "too many entries for names: the limit is 1024"
+        "too many DNS or extra host entries: the limit is 1024"
     );
     let ports = r#"{"ExposedPorts":{"1-65535/tcp":{}},"HostConfig":{"PublishAllPorts":true}}"#;
     assert_eq!(
@@ -244,13 +244,13 @@ fn many_ports_are_merged_into_ranges() {
             r#"{{"HostConfig":{{"PortBindings":{{{}}}}}}}"#,
             bindings.join(",")
         );
-        let ranges = spec(&request, &features()).expect("understood").published;
+        let ranges = spec(&request, &features()).expect("valid request").published;
         let ranges = ranges.into_iter().filter(|row| row.host_ip.is_ipv4());
         ranges
             .map(|row| (row.container_port, row.host_port, row.more))
             .collect::<Vec<_>>()
     };
-    // As many as sockets can hold stay by themselves.
+    // Up to the socket reservation limit, ports are not merged.
     let few = published((1..=4096).map(|port| binding(port, port)).collect());
     assert_eq!((few.len(), few[0]), (4096, (1, 1, 0)));
     let all = published((1..=65_535).map(|port| binding(port, port)).collect());
@@ -309,7 +309,7 @@ fn unknown_syscalls_in_deny_rules_are_reported() {
                 {"names":["s390_runtime_instr"],"action":"SCMP_ACT_ERRNO","includes":{"arches":["s390x"]}}]}"#,
             vec!["Mount", "ptrce"],
         ),
-        // What is not named is forbidden anyway.
+        // With a default-deny profile, a misspelled syscall is blocked anyway.
         (
             r#"{"defaultAction":"SCMP_ACT_ERRNO","syscalls":[{"names":["ptrce"],"action":"SCMP_ACT_KILL"}]}"#,
             vec![],

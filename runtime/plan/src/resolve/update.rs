@@ -1,4 +1,4 @@
-//! From changed options of a container that is there to its new limits.
+//! Converts a container update request into new resource limits.
 
 use berth_wire::docker::HostConfig;
 
@@ -8,10 +8,11 @@ use crate::error::PlanError;
 use crate::host_features::HostFeatures;
 use crate::spec::Limits;
 
-/// Checks the options that can be changed: limits and the restart policy. `host` has the changed and the old ones.
+/// Validates the updatable options: limits and the restart policy. `host` holds the existing options with the
+/// changes applied.
 ///
 /// # Errors
-/// What is not supported, by name, and what cannot be.
+/// If an option is unsupported or invalid.
 pub fn resolve_update(host: &HostConfig, features: &HostFeatures) -> Result<Limits, PlanError> {
     validation::check_update(host, features)?;
     let limits = limits::resolve(host, features)?;

@@ -1,4 +1,4 @@
-//! Everything of the API that is not done here. A default that clients send by themselves passes.
+//! Rejects unsupported and conflicting API options. Default values that clients send automatically are accepted.
 
 use berth_wire::docker::{ContainerConfig, CreateRequest, HostConfig};
 
@@ -36,10 +36,10 @@ pub(super) fn check(request: &CreateRequest, features: &HostFeatures) -> Result<
     check_network_conflicts(request)
 }
 
-/// The names of the only runtime: ours, and those of the default of dockerd, which scripts write out.
+/// Accepted names for the only runtime: Berth's own, and dockerd's defaults, which scripts often pass explicitly.
 const RUNTIMES: [&str; 4] = ["", "berth", "runc", "io.containerd.runc.v2"];
 
-/// Nanoseconds in the shortest time that a health check takes; Docker's.
+/// Docker's minimum health check interval or timeout, in nanoseconds.
 const MIN_HEALTH_DURATION_NANOS: i64 = 1_000_000;
 
 fn health_check(config: &ContainerConfig) -> Result<(), PlanError> {
@@ -76,7 +76,7 @@ fn health_check(config: &ContainerConfig) -> Result<(), PlanError> {
     }
 }
 
-/// What of the same can be changed later.
+/// Validates the options that a container update can change.
 pub(super) fn check_update(host: &HostConfig, features: &HostFeatures) -> Result<(), PlanError> {
     let unsupported = resources(host, features)
         .into_iter()
@@ -111,7 +111,7 @@ fn restart_policy(host: &HostConfig) -> Result<(), PlanError> {
 }
 
 fn container_options(config: &ContainerConfig) -> Vec<(bool, &'static str)> {
-    // What is asked of networks is judged by those who know them.
+    // Other network options are validated by the engine's network code.
     vec![(
         config.network_disabled && !config.mac_address.is_empty(),
         "a hardware address without a network (MacAddress)",
@@ -178,7 +178,7 @@ fn resources(host: &HostConfig, features: &HostFeatures) -> Vec<(bool, &'static 
     ]
 }
 
-/// Options with one value or two that are supported: the defaults, also as an inspect spells them.
+/// Options for which only a few values are supported: the defaults, including their spelling in inspect output.
 fn enumerated_options(host: &HostConfig) -> [(&'static str, &str, &'static [&'static str]); 3] {
     [
         ("VolumeDriver", &host.volume_driver, &["", "local"]),
@@ -187,7 +187,7 @@ fn enumerated_options(host: &HostConfig) -> [(&'static str, &str, &'static [&'st
     ]
 }
 
-/// A container with the host's network, another's or none has no place in any other.
+/// A container in `host`, `container:` or `none` network mode cannot join other networks.
 fn check_network_conflicts(request: &CreateRequest) -> Result<(), PlanError> {
     let host = &request.host_config;
     let mode = host.network_mode.as_str();

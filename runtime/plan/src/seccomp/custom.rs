@@ -1,7 +1,7 @@
-//! A filter of one's own: docker's JSON, made into the actions of each call.
+//! Custom seccomp profiles: converts Docker's JSON format into per-syscall actions.
 //!
-//! Several arguments of one rule must all fit; of several rules for one call the first that fits counts. A rule without
-//! arguments is the last of its call.
+//! All argument conditions of a rule must match, and the first matching rule for a syscall wins. A rule
+//! without conditions is evaluated last.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,19 +14,19 @@ use crate::capabilities;
 use crate::error::PlanError;
 use crate::host_features::HostFeatures;
 
-/// Bytes of a profile; docker's own has 12,000. More is refused.
+/// Maximum profile size. Docker's default profile is about 12,000 bytes.
 const MAX_BYTES: usize = 1024 * 1024;
 
-/// The highest error number that the kernel lets a filter answer with.
+/// The highest errno that a seccomp filter may return.
 const MAX_ERRNO: u32 = 4095;
 
-/// What a call without an error number of its own fails with.
+/// The default errno for rules that specify none.
 const EPERM: u32 = 1;
 
-/// The kernel's number of arguments.
+/// Maximum number of syscall arguments.
 const MAX_SYSCALL_ARGS: u32 = 6;
 
-/// Fields that are not known are passed over, as docker does: Debian's own profile has some.
+/// A seccomp profile. Unknown fields are ignored, as in Docker; Debian's profile has some.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Profile {
@@ -111,12 +111,12 @@ pub(super) fn parse(text: &str) -> Result<Profile, PlanError> {
 }
 
 impl Profile {
-    /// What becomes of a call that nothing is said about.
+    /// The seccomp return value for syscalls that no rule matches.
     pub(super) fn default_return_value(&self) -> Result<u32, PlanError> {
         parse_action(&self.default_action, self.default_errno_ret)
     }
 
-    /// Whether calls by this interface may be made at all.
+    /// Whether the profile permits syscalls through this ABI.
     pub(super) fn covers(&self, table: &SyscallTable) -> bool {
         let native = table.names.first().copied().unwrap_or_default();
         let lists = |name: &&str| {
@@ -131,13 +131,13 @@ impl Profile {
                     })
                     .any(|own| own == name)
         };
-        // A profile that names none is for the machine's own interface.
+        // A profile that lists no architectures covers only the native ABI.
         let is_unspecified = self.architectures.as_ref().is_none_or(Vec::is_empty)
             && self.arch_map.as_ref().is_none_or(Vec::is_empty);
         table.is_native() || (!is_unspecified && table.names.last().is_some_and(lists))
     }
 
-    /// The names of the calls that are forbidden though others are not.
+    /// The syscalls explicitly denied by a default-allow profile.
     pub(super) fn forbidden(
         &self,
         table: &SyscallTable,
@@ -156,7 +156,7 @@ impl Profile {
         calls.flat_map(SyscallRule::names).collect()
     }
 
-    /// What becomes of each call of one table.
+    /// The action for each syscall of one ABI.
     pub(super) fn actions(
         &self,
         table: &SyscallTable,
@@ -173,7 +173,7 @@ impl Profile {
             if !calls.applies(table, capabilities, features) {
                 continue;
             }
-            // What this machine does not have cannot be called either.
+            // Skip syscalls that do not exist in this ABI.
             let numbers = calls.names().filter_map(|name| table.numbers.get(name));
             for number in numbers {
                 let (conditional, fallback) = rules.entry(*number).or_default();
@@ -230,7 +230,7 @@ impl SyscallRule {
     }
 }
 
-/// The first two numbers of a release.
+/// Parses the major and minor version of a kernel release string.
 fn kernel_version(release: &str) -> (u32, u32) {
     let mut numbers = release
         .split(|ch: char| !ch.is_ascii_digit())
@@ -238,7 +238,7 @@ fn kernel_version(release: &str) -> (u32, u32) {
     (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
 }
 
-/// What the kernel is told to do with a call.
+/// Converts an `SCMP_ACT_*` name to a seccomp return value.
 fn parse_action(action: &str, errno: Option<u32>) -> Result<u32, PlanError> {
     const KILL_PROCESS: u32 = 0x8000_0000;
     const KILL_THREAD: u32 = 0;

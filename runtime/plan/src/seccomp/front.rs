@@ -1,7 +1,7 @@
-//! The filter of the process that clients of the API talk to: it has its sockets and its threads, and needs no more.
+//! Seccomp filter for the API front-end process, which needs only its existing sockets and threads.
 //!
-//! The list is what such a process was seen to call while the API's tests ran through it, and what a thread calls at its
-//! beginning and its end. Only the machine's own interface exists for it.
+//! The allowlist holds the syscalls observed during the API tests, plus those of thread startup and exit.
+//! Only the native ABI is allowed.
 
 use std::collections::BTreeMap;
 
@@ -9,9 +9,9 @@ use super::program::{self, ALLOW, Action, Comparison, FAIL, KILL_PROCESS, Rule, 
 use super::{ENOSYS, EPERM, NEWEST_KNOWN_SYSCALL, tables};
 use crate::host_features::Architecture;
 
-/// Calls with whatever arguments.
+/// Syscalls allowed with any arguments.
 const ALLOWED: [&str; 43] = [
-    // Its sockets, all of which it was given or accepted.
+    // I/O on inherited and accepted sockets.
     "accept4",
     "close",
     "getpeername",
@@ -24,7 +24,7 @@ const ALLOWED: [&str; 43] = [
     "shutdown",
     "write",
     "writev",
-    // Waiting.
+    // Clocks, polling and synchronization.
     "clock_getres",
     "clock_gettime",
     "clock_nanosleep",
@@ -38,12 +38,12 @@ const ALLOWED: [&str; 43] = [
     "ppoll",
     "restart_syscall",
     "sched_yield",
-    // Memory that no program can be in.
+    // Memory management that cannot create executable pages.
     "brk",
     "madvise",
     "mremap",
     "munmap",
-    // Threads that are there, and their end.
+    // Setup, signals and exit of existing threads.
     "exit",
     "exit_group",
     "getpid",
@@ -55,14 +55,14 @@ const ALLOWED: [&str; 43] = [
     "sched_getaffinity",
     "set_robust_list",
     "sigaltstack",
-    // Keys of TLS.
+    // Randomness for TLS keys.
     "getrandom",
-    // Old names of what stands above.
+    // Legacy equivalents of the syscalls above.
     "time",
     "getcpu",
 ];
 
-/// What only a process calls that somebody else has taken over. It ends at once, where other calls fail.
+/// Syscalls that only a compromised process would make. They kill the process instead of returning an error.
 const FATAL_SYSCALLS: [&str; 60] = [
     "acct",
     "add_key",
@@ -129,7 +129,7 @@ const FATAL_SYSCALLS: [&str; 60] = [
 const PROT_EXEC: u64 = 4;
 
 const AF_UNIX: u64 = 1;
-/// The type of a socket without its flags, and the flag that nobody waits in a call on it.
+/// Mask for the socket type bits and `SOCK_NONBLOCK`.
 const TYPE_AND_NONBLOCK: u64 = 0x80f;
 const STREAM_NONBLOCK: u64 = 0x801;
 
@@ -150,13 +150,13 @@ const F_DUPFD_CLOEXEC: u64 = 1030;
 
 const PR_SET_NAME: u64 = 15;
 
-/// Makes the filter, for a process whose threads are all there.
+/// Builds the front-end's seccomp filter. All threads must be started before it is loaded.
 #[must_use]
 pub fn front_filter(architecture: Architecture) -> Vec<u64> {
     let [native, _] = tables::for_architecture(architecture);
     let mut actions = BTreeMap::new();
     let mut set = |name: &str, action: Action| {
-        // Newer machines lack the oldest calls.
+        // Newer architectures lack some legacy syscalls.
         if let Some(number) = native.numbers.get(name) {
             actions.insert(*number, action);
         }
@@ -180,7 +180,7 @@ pub fn front_filter(architecture: Architecture) -> Vec<u64> {
     program::compile_with(&[(native.audit, actions)], &missing, NEWEST_KNOWN_SYSCALL)
 }
 
-/// Calls that are allowed when one of the choices holds; all parts of a choice must.
+/// Conditionally allowed syscalls. Each needs one alternative in which all comparisons match.
 fn conditional_syscalls() -> Vec<(&'static str, Vec<Vec<Comparison>>)> {
     let equal = Comparison::equal;
     let not_executable = || vec![vec![Comparison::masked(2, PROT_EXEC, 0)]];
@@ -188,9 +188,9 @@ fn conditional_syscalls() -> Vec<(&'static str, Vec<Vec<Comparison>>)> {
     vec![
         ("mmap", not_executable()),
         ("mprotect", not_executable()),
-        // No destination: what it sends goes where its sockets lead already.
+        // No destination address, so it can send only on connected sockets.
         ("sendto", vec![vec![equal(4, 0)]]),
-        // A request's stream. One that nobody waits on cannot hold the engine up.
+        // A per-request stream. It must be non-blocking, so that it cannot stall the engine.
         (
             "socketpair",
             vec![vec![
@@ -219,7 +219,7 @@ fn conditional_syscalls() -> Vec<(&'static str, Vec<Vec<Comparison>>)> {
                 .to_vec(),
         ),
         ("prctl", vec![vec![equal(0, PR_SET_NAME)]]),
-        // Its own limits, to read.
+        // Read-only access to the process's own rlimits.
         ("prlimit64", vec![vec![equal(0, 0), equal(2, 0)]]),
     ]
 }
@@ -235,7 +235,7 @@ fn any_of(choices: Vec<Vec<Comparison>>) -> Action {
     }
 }
 
-/// All names in the lists.
+/// All syscall names that this filter mentions.
 #[cfg(test)]
 pub(super) fn names() -> Vec<&'static str> {
     let conditions = conditional_syscalls().into_iter().map(|(name, _)| name);

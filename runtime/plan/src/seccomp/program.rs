@@ -1,41 +1,42 @@
-//! The compiler: numbers and actions to classic BPF.
+//! Compiles syscall numbers and actions to classic BPF.
 //!
-//! Numbers with the same action are joined into ranges, and these into a balanced tree, so that every call costs about
-//! ten instructions. Jumps of conditions are short (8 bits), so a condition only steps over one long jump.
+//! Consecutive syscalls with the same action are merged into ranges and searched with a balanced tree, at
+//! about ten instructions per syscall. Conditional jump offsets have only 8 bits, so longer branches go
+//! through an unconditional jump.
 
 use std::collections::BTreeMap;
 
 use super::{ArgumentTest, ENOSYS, EPERM};
 
-/// From here on numbers are those of x32, another interface of the same machine: never known, whatever a profile says.
+/// The first x32 ABI syscall number. These are always treated as unknown, regardless of the profile.
 pub(crate) const X32_SYSCALL_BASE: u32 = 0x4000_0000;
 
-/// What becomes of a call.
+/// The filter's action for a syscall.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// It is carried out.
+    /// Allow the syscall.
     Allow,
-    /// It fails with this error.
+    /// Fail with this errno.
     Fail(u16),
-    /// It is carried out if the argument passes the test, and is not permitted otherwise.
+    /// Allow if the argument passes the test, otherwise fail with `EPERM`.
     Check {
-        /// Which argument, from 0.
+        /// The 0-based argument index.
         argument: u32,
-        /// What it has to be.
+        /// The condition on the argument.
         test: ArgumentTest,
     },
-    /// The kernel is told this.
+    /// Return this raw seccomp value.
     Return(u32),
-    /// The first rule that fits says what the kernel is told.
+    /// The first matching rule determines the return value.
     Rules {
-        /// In order.
+        /// The rules, in evaluation order.
         rules: Vec<Rule>,
-        /// When none fits.
+        /// The return value if no rule matches.
         otherwise: u32,
     },
 }
 
-/// Comparisons that must all hold, and what the kernel is told then.
+/// Argument comparisons that must all match, and the resulting seccomp return value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Rule {
     pub(crate) comparisons: Vec<Comparison>,
@@ -49,7 +50,7 @@ pub(crate) struct Comparison {
     order: ComparisonOp,
     value: u64,
     mask: u64,
-    /// It must not hold.
+    /// Whether the result is inverted.
     negated: bool,
 }
 
@@ -95,7 +96,7 @@ impl Comparison {
         Self::new(argument, ComparisonOp::NotLess, value, true)
     }
 
-    /// Only the bits of the mask count.
+    /// Tests `argument & mask == value`.
     pub(crate) fn masked(argument: u32, mask: u64, value: u64) -> Self {
         Self {
             mask,
@@ -103,7 +104,7 @@ impl Comparison {
         }
     }
 
-    /// Goes on with the next instruction behind it if it holds; `miss` instructions further than that if not.
+    /// Emits BPF that falls through on a match and otherwise skips `miss` further instructions.
     fn code(&self, miss: usize) -> Option<Vec<u64>> {
         let halves = |number: u64| {
             let (high, low) = (number >> 32, number & u64::from(u32::MAX));
@@ -114,7 +115,7 @@ impl Comparison {
         };
         let ((high, low), (high_mask, low_mask)) = (halves(self.value), halves(self.mask));
         let offset = ARGS_OFFSET + ARGUMENT_SIZE * self.argument;
-        // Distances from behind the last instruction: where it holds, and where it does not.
+        // Jump distances for true and false, measured from the end of this block.
         let (yes, no) = if self.negated { (miss, 0) } else { (0, miss) };
         let short = |distance: usize| u8::try_from(distance).ok();
         let low_test = match self.order {
@@ -135,7 +136,7 @@ impl Comparison {
         if self.order == ComparisonOp::Equal {
             code.push(condition(JUMP_IF_EQUAL, high, 0, short(tail_len + no)?));
         } else {
-            // A greater high half decides, and so does a smaller one.
+            // The high 32 bits decide the result unless they are equal.
             code.push(condition(JUMP_IF_GREATER, high, short(tail_len + 1 + yes)?, 0));
             code.push(condition(JUMP_IF_EQUAL, high, 0, short(tail_len + no)?));
         }
@@ -157,21 +158,21 @@ pub(crate) const ALLOW: u32 = 0x7fff_0000;
 pub(crate) const FAIL: u32 = 0x0005_0000;
 pub(crate) const KILL_PROCESS: u32 = 0x8000_0000;
 
-/// Where the number of the call is in the kernel's `struct seccomp_data`.
+/// Offset of the syscall number in `struct seccomp_data`.
 const NR_OFFSET: u32 = 0;
-/// Where the binary interface is.
+/// Offset of `arch` in `struct seccomp_data`.
 const ARCH_OFFSET: u32 = 4;
-/// Where the low half of the first argument is: both machines are little-endian.
+/// Offset of the first argument's low 32 bits; both supported architectures are little-endian.
 const ARGS_OFFSET: u32 = 16;
 const ARGUMENT_SIZE: u32 = 8;
 
-/// Makes one program of the actions of each binary interface; calls by any other interface kill the process.
+/// Compiles the actions of each ABI into one program. A syscall through any other ABI kills the process.
 pub(crate) fn compile(parts: &[(u32, BTreeMap<u32, Action>)], newest_known: u32) -> Vec<u64> {
     let missing = |number: u32| Action::Fail(if number > newest_known { ENOSYS } else { EPERM });
     compile_with(parts, &missing, newest_known)
 }
 
-/// The same with another answer for calls that nothing is said about.
+/// Like [`compile`], with a custom action for unlisted syscalls.
 pub(crate) fn compile_with(
     parts: &[(u32, BTreeMap<u32, Action>)],
     missing: &dyn Fn(u32) -> Action,
@@ -189,7 +190,7 @@ pub(crate) fn compile_with(
     program
 }
 
-/// Where each range of numbers begins, and what becomes of its calls.
+/// Merges syscall numbers into ranges, returning each range's first number and action.
 fn ranges(
     actions: &BTreeMap<u32, Action>,
     missing: &dyn Fn(u32) -> Action,
@@ -205,7 +206,7 @@ fn ranges(
     ranges
 }
 
-/// Finds the range of the loaded number.
+/// Emits a binary search for the range that contains the loaded syscall number.
 fn tree(ranges: &[(u32, Action)]) -> Vec<u64> {
     let middle = ranges.len() / 2;
     let (lower, upper) = ranges.split_at(middle);
@@ -247,11 +248,12 @@ fn leaf(action: &Action) -> Vec<u64> {
     }
 }
 
-/// Its answer, or what comes behind it. From the last comparison to the first: each knows how far it is to the end.
+/// Emits BPF that returns the rule's value or falls through. It is built backwards, so that each comparison
+/// knows its jump distance.
 fn rule(rule: &Rule) -> Vec<u64> {
     let mut program = vec![statement(RETURN, rule.return_value)];
     for comparison in rule.comparisons.iter().rev() {
-        // Six arguments of six instructions are within reach of a short jump, several tests of one argument may not be.
+        // Six comparisons of six instructions fit an 8-bit jump, but repeated tests of one argument may not.
         let Some(mut code) = comparison.code(program.len()) else {
             return vec![statement(RETURN, KILL_PROCESS); OVERSIZED_PROGRAM_LEN];
         };
@@ -261,7 +263,7 @@ fn rule(rule: &Rule) -> Vec<u64> {
     program
 }
 
-/// More than the kernel takes: the caller refuses the program.
+/// A length above the kernel's limit, used to make the caller reject the program.
 const OVERSIZED_PROGRAM_LEN: usize = 5000;
 
 fn check(test: &ArgumentTest) -> Vec<u64> {
@@ -283,12 +285,12 @@ fn check(test: &ArgumentTest) -> Vec<u64> {
     }
 }
 
-/// One instruction: what `any_of` steps over.
+/// Must be exactly one instruction, because `any_of` jumps over it.
 fn allow() -> Vec<u64> {
     vec![statement(RETURN, ALLOW)]
 }
 
-/// One instruction, as [`allow`].
+/// Must be exactly one instruction, like [`allow`].
 fn fail(errno: u16) -> Vec<u64> {
     vec![statement(RETURN, FAIL | u32::from(errno))]
 }
@@ -297,7 +299,8 @@ fn statement(code: u16, k: u32) -> u64 {
     condition(code, k, 0, 0)
 }
 
-/// Goes so many instructions further. A program over the kernel's limit is refused before its jumps could be too long.
+/// An unconditional forward jump. Any program long enough to overflow the offset is rejected for exceeding
+/// the kernel's limit.
 fn jump(distance: usize) -> u64 {
     statement(JUMP, u32::try_from(distance).unwrap_or(u32::MAX))
 }

@@ -1,20 +1,20 @@
-//! The numbers of system calls.
+//! Syscall number tables.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use crate::host_features::Architecture;
 
-/// The system calls of one binary interface.
+/// The syscall table of one ABI.
 #[derive(Debug)]
 pub(crate) struct SyscallTable {
     /// The kernel's `AUDIT_ARCH_*`.
     pub(crate) audit: u32,
-    /// What libseccomp calls the machine's own interface, and this one.
+    /// The libseccomp names of the native ABI and, if different, of this ABI.
     pub(crate) names: &'static [&'static str],
-    /// The names under which the profile allows more for it: its own, and its machine's.
+    /// The architecture names that select profile rules for this ABI: its own and the native one.
     pub(crate) profile_arches: &'static [&'static str],
-    /// Numbers by name.
+    /// Syscall numbers by name.
     pub(crate) numbers: BTreeMap<&'static str, u32>,
 }
 
@@ -52,8 +52,7 @@ static AARCH64: LazyLock<[SyscallTable; 2]> = LazyLock::new(|| {
     ]
 });
 
-/// The interfaces that a container may use on a machine: its own, and its 32-bit one. x32 is not among them: its
-/// numbers are beyond every known one and fail as unknown.
+/// The ABIs available to containers: native and 32-bit compat. x32 is excluded; its syscalls fail with `ENOSYS`.
 pub(crate) fn for_architecture(architecture: Architecture) -> &'static [SyscallTable; 2] {
     match architecture {
         Architecture::X86_64 => &X86_64,
@@ -62,12 +61,12 @@ pub(crate) fn for_architecture(architecture: Architecture) -> &'static [SyscallT
 }
 
 impl SyscallTable {
-    /// It is the machine's own.
+    /// Whether this is the native ABI.
     pub(crate) fn is_native(&self) -> bool {
         self.names.len() == 1
     }
 
-    /// Reads lines of a name and a number.
+    /// Parses `name number` lines.
     fn parse(
         audit: u32,
         names: &'static [&'static str],

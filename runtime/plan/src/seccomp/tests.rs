@@ -1,4 +1,4 @@
-//! What filters say.
+//! Tests of compiled seccomp filters, run in a BPF interpreter.
 
 mod front;
 
@@ -21,14 +21,14 @@ enum Verdict {
 const DENIED: Verdict = Verdict::Errno(1);
 const UNKNOWN: Verdict = Verdict::Errno(38);
 
-/// What the kernel would do; the second number says how many instructions it would take.
+/// Evaluates the filter. Returns the verdict and the number of instructions executed.
 fn run(program: &[u64], abi: u32, number: u32, arguments: [u64; 6]) -> (Verdict, usize) {
     let call = Syscall {
         abi,
         number,
         arguments,
     };
-    let (return_value, steps) = verdict(program, call).expect("a program that the kernel takes");
+    let (return_value, steps) = verdict(program, call).expect("valid BPF program");
     let verdict = match return_value & 0xffff_0000 {
         0x7fff_0000 => Verdict::Allow,
         0x0005_0000 => Verdict::Errno(return_value & 0xffff),
@@ -176,7 +176,7 @@ fn personality_and_socket_are_filtered_by_argument() {
 fn unknown_syscalls_fail_and_foreign_abis_kill() {
     let filter = default();
     let verdict = |abi, number| run(&filter.program, abi, number, [0; 6]).0;
-    // Between the blocks of numbers nothing was ever assigned; behind the newest something will be.
+    // Unassigned gaps get `EPERM`. Numbers above the newest known syscall may be assigned later, so they get `ENOSYS`.
     assert_eq!(verdict(X86_64, 400), DENIED);
     assert_eq!(verdict(X86_64, NEWEST_KNOWN_SYSCALL), DENIED);
     for number in [NEWEST_KNOWN_SYSCALL + 1, 1000, u32::MAX] {
@@ -229,7 +229,7 @@ fn aarch64_and_arm_syscalls_are_filtered() {
     assert_eq!(run(&filter.program, X86_64, 0, [0; 6]).0, Verdict::Kill);
 }
 
-/// Each call of each table, with each single capability: the program does what the profile says.
+/// Checks the compiled program against the profile for every syscall, ABI and single capability.
 #[test]
 fn compiled_program_matches_the_profile() {
     for architecture in [Architecture::X86_64, Architecture::Aarch64] {
@@ -241,7 +241,7 @@ fn compiled_program_matches_the_profile() {
                 for number in 0..=NEWEST_KNOWN_SYSCALL + 1 {
                     let found = run(&filter.program, table.audit, number, [0; 6]).0;
                     let expected = match actions.get(&number) {
-                        // All arguments are 0 here, which every test lets pass.
+                        // All arguments are 0 here, which passes every argument test.
                         Some(Action::Allow | Action::Check { .. }) => Verdict::Allow,
                         Some(Action::Fail(errno)) => Verdict::Errno(u32::from(*errno)),
                         Some(Action::Return(_) | Action::Rules { .. }) => {
@@ -277,7 +277,7 @@ fn programs_are_short_and_quick() {
     }
 }
 
-/// Wide trees need jumps that are longer than a condition can make.
+/// Large search trees need jumps beyond the 8-bit conditional offset.
 #[test]
 fn long_jumps() {
     let actions: BTreeMap<u32, Action> = (0..2000)
@@ -313,7 +313,7 @@ fn syscall_tables_and_profile_are_consistent() {
             let number: u32 = number.parse().unwrap();
             assert!(
                 numbers.insert(number, name).is_none_or(|other| {
-                    // One number of ARM has two names.
+                    // One ARM syscall has two names.
                     other == "arm_sync_file_range" && name == "sync_file_range2"
                 }),
                 "{line}"
@@ -390,11 +390,11 @@ fn custom_profile_rules_are_applied() {
         let filter = custom_filter(profile, capabilities);
         assert_eq!(filter.call(abi, name, &[]), expected, "{name}");
     }
-    // An interface that the profile does not name.
+    // An ABI that the profile does not list kills the process.
     let native_only = custom_filter(r#"{"defaultAction":"SCMP_ACT_ALLOW"}"#, 0);
     assert_eq!(native_only.call(X86_64, "write", &[]), Verdict::Allow);
     assert_eq!(native_only.call(I386, "write", &[]), Verdict::Kill);
-    // A list of what is forbidden is not passed by x32.
+    // x32 syscalls cannot bypass a denylist.
     assert_eq!(run(&native_only.program, X86_64, 0x4000_0001, [0; 6]).0, UNKNOWN);
 }
 
@@ -433,7 +433,7 @@ fn arguments_are_compared_as_64_bit_values() {
         let found = custom_filter(&profile, 0).call(X86_64, "lseek", &[0, argument]);
         assert_eq!(found, expected, "{argument:#x} {op} {value:#x}");
     }
-    // All arguments of a rule, any of the rules.
+    // Conditions within a rule are ANDed; separate rules are ORed.
     let profile = r#"{"defaultAction":"SCMP_ACT_ERRNO","syscalls":[
         {"names":["lseek"],"action":"SCMP_ACT_ALLOW","args":[{"index":0,"value":1,"op":"SCMP_CMP_EQ"},
         {"index":2,"value":2,"op":"SCMP_CMP_GE"}]},

@@ -1,25 +1,24 @@
-//! What a filter says to one call: a small interpreter of classic BPF, as far as filters of ours use it.
+//! A minimal classic BPF interpreter that evaluates Berth's seccomp filters for one syscall.
 
-/// The number of bytes that the kernel shows to a filter.
+/// Size of `struct seccomp_data`.
 const SECCOMP_DATA_BYTES: usize = 64;
 
-/// What is told of a call.
+/// A syscall as presented to a seccomp filter.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Syscall {
     /// The kernel's `AUDIT_ARCH_*`.
     pub(crate) abi: u32,
-    /// Its number there.
+    /// The syscall number in that ABI.
     pub(crate) number: u32,
-    /// Its arguments; the rest are zero.
+    /// The syscall arguments; unused ones are zero.
     pub(crate) arguments: [u64; 6],
 }
 
-/// The answer of the filter, an action with its data, and how many instructions it takes. None for a program that the
-/// kernel would not take either.
+/// Returns the filter's return value and the number of instructions executed, or `None` for an invalid program.
 pub(crate) fn verdict(program: &[u64], call: Syscall) -> Option<(u32, usize)> {
     let data = seccomp_data(call);
     let (mut at, mut accumulator, mut steps) = (0, 0_u32, 0);
-    // Jumps lead forward only, so this ends.
+    // BPF jumps only go forward, so the loop terminates.
     loop {
         let [code_low, code_high, if_true, if_false, k @ ..] = program.get(at)?.to_le_bytes();
         let k = u32::from_le_bytes(k);

@@ -1,4 +1,4 @@
-//! What the steps are called in messages.
+//! Step descriptions for error messages.
 
 use std::fmt::{Display, Formatter, Result};
 use std::net::SocketAddr;
@@ -30,7 +30,7 @@ impl Display for HostStep {
         match self {
             Self::WriteFile { path, .. } => write!(formatter, "write {}", path.display()),
             Self::Relabel { path, .. } => write!(formatter, "label {} for SELinux", path.display()),
-            Self::MakeCgroup { path, .. } => write!(formatter, "make cgroup {}", path.display()),
+            Self::MakeCgroup { path, .. } => write!(formatter, "create cgroup {}", path.display()),
             Self::InheritCpuset { path } => write!(formatter, "inherit cpuset of {}", path.display()),
             Self::WriteCgroup { path, value } => write!(formatter, "write {value:?} to {}", path.display()),
             Self::DeviceRules { path, .. } => write!(formatter, "set device rules of {}", path.display()),
@@ -45,8 +45,8 @@ impl Display for HostStep {
             Self::Network { endpoint } => {
                 write!(formatter, "connect {} to {}", endpoint.address, endpoint.bridge)
             }
-            Self::Users { .. } => formatter.write_str("make a user namespace"),
-            Self::LonelyNetwork => formatter.write_str("make an unconnected network"),
+            Self::Users { .. } => formatter.write_str("create a user namespace"),
+            Self::LonelyNetwork => formatter.write_str("create a loopback-only network namespace"),
             Self::Join { endpoint } => {
                 write!(formatter, "connect {} to {}", endpoint.address, endpoint.bridge)
             }
@@ -88,17 +88,17 @@ impl Display for StageStep {
                 namespace,
                 with: None,
             } => write!(formatter, "keep the {namespace} of the host"),
-            Self::SharedProcesses => formatter.write_str("mount the process list of the container"),
+            Self::SharedProcesses => formatter.write_str("mount the container's /proc"),
             Self::SharedMemory => formatter.write_str("mount the shared memory of the container"),
             Self::EnterNetwork => formatter.write_str("enter the network namespace"),
             Self::JoinCgroup { tasks } => write!(formatter, "join cgroup {}", tasks.display()),
-            Self::UnshareCgroup => formatter.write_str("make a cgroup namespace"),
+            Self::UnshareCgroup => formatter.write_str("create a cgroup namespace"),
             Self::PrivateMounts => formatter.write_str("make mounts private"),
             Self::AttachRoot => formatter.write_str("attach the root file system"),
             Self::Mount(mount) => write!(formatter, "mount {} on {}", mount.kind, mount.target.display()),
-            Self::MakeDirectory { path, .. } => write!(formatter, "make directory {}", path.display()),
-            Self::MakeNode(node) => write!(formatter, "make device {}", node.path.display()),
-            Self::Symlink { path, .. } => write!(formatter, "make link {}", path.display()),
+            Self::MakeDirectory { path, .. } => write!(formatter, "create directory {}", path.display()),
+            Self::MakeNode(node) => write!(formatter, "create device {}", node.path.display()),
+            Self::Symlink { path, .. } => write!(formatter, "create symlink {}", path.display()),
             Self::Bind(bind) => {
                 write!(
                     formatter,
@@ -110,13 +110,13 @@ impl Display for StageStep {
             Self::PivotRoot => formatter.write_str("pivot to the root file system"),
             Self::ReadonlyRoot => formatter.write_str("make the root file system read-only"),
             Self::NullInput => formatter.write_str("open /dev/null"),
-            Self::Terminal { .. } => formatter.write_str("make a terminal"),
+            Self::Terminal { .. } => formatter.write_str("allocate a terminal"),
             Self::Hostname { name } => write!(formatter, "set the host name {name:?}"),
             Self::Domainname { name } => write!(formatter, "set the domain name {name:?}"),
             Self::Sysctl { name, value } => write!(formatter, "set {name} to {value:?}"),
             Self::ReadonlyPath { path } => write!(formatter, "make {} read-only", path.display()),
             Self::MaskPath { path, .. } => write!(formatter, "hide {}", path.display()),
-            Self::SessionKeyring { .. } => formatter.write_str("make a session keyring"),
+            Self::SessionKeyring { .. } => formatter.write_str("create a session keyring"),
             Self::Rlimit(Rlimit { resource, soft, hard }) => {
                 write!(formatter, "set resource limit {resource} to {soft}:{hard}")
             }
@@ -126,12 +126,12 @@ impl Display for StageStep {
                 write!(formatter, "chdir to cwd ({path:?})")
             }
             Self::OwnStreams { uid } => write!(formatter, "give the standard streams to user {uid}"),
-            Self::ProcessLabel { label } => write!(formatter, "take the SELinux label {label}"),
+            Self::ProcessLabel { label } => write!(formatter, "set the SELinux label {label}"),
             Self::FileLabel { path, .. } => write!(formatter, "label {} for SELinux", path.display()),
             Self::AppArmorProfile { profile } => {
                 write!(
                     formatter,
-                    "take the AppArmor profile {profile:?}, which has to be loaded"
+                    "apply the AppArmor profile {profile:?}, which has to be loaded"
                 )
             }
             Self::NoNewPrivileges => formatter.write_str("set no_new_privs"),
@@ -143,7 +143,7 @@ impl Display for StageStep {
                 credentials.uid, credentials.gid
             ),
             Self::Capabilities { .. } => formatter.write_str("set the capabilities"),
-            Self::BeBorn => formatter.write_str("begin among the processes of the container"),
+            Self::BeBorn => formatter.write_str("fork into the container's PID namespace"),
             Self::Exec(command) => write!(formatter, "exec {:?}", command.name()),
         }
     }

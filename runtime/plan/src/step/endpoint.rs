@@ -1,4 +1,4 @@
-//! A place in a network.
+//! Network endpoints.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -6,12 +6,12 @@ use serde::{Deserialize, Serialize};
 
 use super::Protocol;
 
-/// The network of one container on a bridge.
+/// A container's attachment to a bridge network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Endpoint {
-    /// The bridge that it is a port of.
+    /// The bridge's interface name.
     pub bridge: String,
-    /// The host's end of the pair, at most 15 bytes.
+    /// The name of the host end of the veth pair; at most 15 bytes.
     pub host_interface: String,
     /// The container's address.
     pub address: Ipv4Addr,
@@ -19,21 +19,21 @@ pub struct Endpoint {
     pub prefix_len: u8,
     /// The bridge's own address.
     pub gateway: Ipv4Addr,
-    /// The container's hardware address.
+    /// The container's MAC address.
     pub mac: [u8; 6],
-    /// The name of the container's end.
+    /// The interface name inside the container.
     #[serde(default = "first_interface", skip_serializing_if = "is_first")]
     pub interface: String,
-    /// Everything outside of the subnet goes to the gateway.
+    /// Whether this endpoint's gateway is the default route.
     #[serde(default = "yes", skip_serializing_if = "Clone::clone")]
     pub routed: bool,
-    /// Reaches no other port of the bridge.
+    /// Whether the endpoint is isolated from other ports of the bridge.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub isolated: bool,
-    /// Its place in the network's IPv6 subnet; IPv6 is off without.
+    /// The IPv6 configuration; `None` disables IPv6.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ipv6: Option<Endpoint6>,
-    /// Further addresses, which reach no further than the bridge.
+    /// Additional link-local addresses.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub link_local: Vec<IpAddr>,
 }
@@ -46,7 +46,7 @@ impl Endpoint {
     }
 }
 
-/// The IPv6 part of a container's place in a network.
+/// The IPv6 configuration of an endpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Endpoint6 {
     /// The container's address.
@@ -69,14 +69,14 @@ fn yes() -> bool {
     true
 }
 
-/// A port of a service elsewhere, where a container that is linked to it finds it.
+/// The local address and port at which a container reaches a linked remote service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServicePort {
     /// The name of the service.
     pub service: String,
     /// An address of the container's own loopback interface.
     pub address: Ipv4Addr,
-    /// The port, there and of the service's containers.
+    /// The port, which is the same locally and on the service's containers.
     pub port: u16,
     /// TCP or UDP.
     pub protocol: Protocol,

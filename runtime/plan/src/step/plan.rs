@@ -1,17 +1,17 @@
-//! What a plan says about the namespaces and the terminal of its process.
+//! Accessors for a plan's namespace and terminal settings.
 
 use serde::Serializer;
 
 use super::{HostStep, Namespace, Plan, StageStep};
 
-/// Writes the steps that can be undone: a keeper or an engine of an older version need not know the others.
+/// Serializes only the steps that can be undone, so that older keepers and engines need not understand the others.
 pub(super) fn undoable<S: Serializer>(steps: &[HostStep], serializer: S) -> Result<S::Ok, S::Error> {
     let undone = |step: &&HostStep| !matches!(step, HostStep::Services { .. });
     serializer.collect_seq(steps.iter().filter(undone))
 }
 
 impl Plan {
-    /// The same without what its process does: enough to take the rest back.
+    /// A copy of the plan without the stage steps, which is enough to undo its host changes.
     #[must_use]
     pub fn without_stage(&self) -> Self {
         Self {
@@ -27,7 +27,7 @@ impl Plan {
         }
     }
 
-    /// The running container that the plan's process enters; none when it is a container's first process.
+    /// The container that an exec plan enters; `None` for a container start plan.
     #[must_use]
     pub fn exec_target(&self) -> Option<&str> {
         self.stage.iter().find_map(|step| {
@@ -39,8 +39,8 @@ impl Plan {
         })
     }
 
-    /// The user namespace that the process takes before it has any other of its own: that of a container, or an empty
-    /// choice for the one of the host steps.
+    /// The user namespace entered before other namespaces are created: `Some(Some(id))` for a container's,
+    /// `Some(None)` for the one created by the host steps.
     #[must_use]
     pub fn user_namespace(&self) -> Option<Option<&str>> {
         self.stage.iter().find_map(|step| {
@@ -52,7 +52,7 @@ impl Plan {
         })
     }
 
-    /// The user and group of the host that are root in the process's user namespace; none for the host's own root.
+    /// The host UID and GID of root in the process's user namespace; `None` without remapping.
     #[must_use]
     pub fn root_on_host(&self) -> Option<(u32, u32)> {
         self.stage.iter().find_map(|step| {
@@ -66,7 +66,8 @@ impl Plan {
         })
     }
 
-    /// Whose namespace of a kind the process has: none for its own, an empty choice for the host's.
+    /// Returns `None` for a private namespace, `Some(None)` for the host's and `Some(Some(id))` for another
+    /// container's.
     #[must_use]
     pub fn shared_namespace(&self, kind: Namespace) -> Option<Option<&str>> {
         self.stage.iter().find_map(|step| {
@@ -80,7 +81,7 @@ impl Plan {
         })
     }
 
-    /// The process has a terminal.
+    /// Whether the process has a TTY.
     #[must_use]
     pub fn has_terminal(&self) -> bool {
         let terminal = |step: &StageStep| matches!(step, StageStep::Terminal { .. });

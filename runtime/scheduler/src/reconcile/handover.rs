@@ -1,11 +1,11 @@
-//! The two agents of a planned move (ADR 25).
+//! The handover protocol between the two agents of a planned move (ADR 25).
 //!
 //! ```text
-//!   new host   create ─► "created" ·····················► start ─► take, which evicts the old instance
+//!   new host   create ─► "created" ·····················► start ─► claim, which evicts the old instance
 //!   old host                 └─► stop ─► "stopped" ─┘
 //!
-//!   a failure on the new host ─► it removes all new instances ─► "failed" ─► placed back ─► the old host starts its own again
-//!   a container has ended before the move stopped any ─► the old host places it back, so that it does not run again
+//!   failure on the new host ─► it removes all new instances ─► "failed" ─► placement reverted ─► the old host restarts its instances
+//!   a container exits before the move has stopped any ─► the old host reverts its placement, so that it does not run again
 //! ```
 //!
 //! The containers of a group take each of these steps together.
@@ -31,7 +31,8 @@ impl Agent<'_> {
         writes
     }
 
-    /// Takes back a container that has ended. The scheduler then aborts the move of the rest of its group.
+    /// Reverts the placement of a container that has exited. The scheduler then aborts the move for the rest
+    /// of its group.
     fn revert_exited(&self, id: &str, container: &Container, instance: &Instance) -> Option<ReconcileStep> {
         let report = Report {
             observed: instance.observed.clone(),
@@ -45,7 +46,7 @@ impl Agent<'_> {
         Some(ReconcileStep::Write(writes.build()))
     }
 
-    /// On the old host.
+    /// The old host's next step in a handover.
     pub(super) fn hand_over(
         &self,
         state: &State,
@@ -53,12 +54,12 @@ impl Agent<'_> {
         id: &str,
         container: &Container,
     ) -> Option<ReconcileStep> {
-        // There is none if the store has gone back to a backup from the middle of the move.
+        // The instance is missing if the store was restored from a backup taken during the move.
         let instance = local.instances.get(id);
         if instance.is_some_and(|instance| instance.observed.is_none()) {
             return Some(self.delete_records(state, local, id, container));
         }
-        // The move was planned from a report, which is old if this host was away or cut off.
+        // The move was planned from a report, which is stale if this host was down or partitioned.
         let has_exited = |(id, other): (&str, &Container)| {
             other.run_state() == RunState::Running
                 && local.instances.get(id).and_then(Instance::run_state) == Some(RunState::Ended)
@@ -78,7 +79,7 @@ impl Agent<'_> {
         if container.is_old_stopped() || !state.moving_with(container).all(is_created) {
             return None;
         }
-        // A client may have started it again.
+        // A client may have restarted the container.
         let is_stopped = |instance: &Instance| {
             local.has_completed(id, container) && instance.run_state() != Some(RunState::Running)
         };
@@ -89,7 +90,7 @@ impl Agent<'_> {
         })
     }
 
-    /// On the new host.
+    /// The new host's next step in a handover.
     pub(super) fn take_over(
         &self,
         state: &State,

@@ -1,5 +1,5 @@
-//! Each container has its own report. Their order ensures that the scheduler never sees a stopped container beside a running one
-//! that needs it and seems free to move: that one would start on no host.
+//! Orders the per-container reports so that the scheduler never sees a stopped container together with a
+//! running, apparently movable dependent. That dependent could not start on any host.
 
 use super::LocalState;
 use crate::documents::{ContainerStatus, LocalResource, RunState};

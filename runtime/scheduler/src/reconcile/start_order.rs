@@ -22,7 +22,8 @@ fn referenced_containers<'a>(state: &'a State, container: &'a Container) -> impl
     let named = ties
         .filter_map(LocalResource::container)
         .filter_map(|id| Some((id, state.containers.get(id)?)));
-    // In a planned move the old instances wait for this host, so it must not wait for containers that do not come.
+    // In a planned move the old instances wait for this host, so it must not wait for containers that are not
+    // moving here.
     named.filter(|(_, other)| !container.is_handing_over() || other.host() == container.host())
 }
 
@@ -44,7 +45,7 @@ fn dependencies<'a>(state: &'a State, container: &Container) -> Vec<(Entry<'a>, 
     found
 }
 
-/// Whether a container waits for `target`, through others too. Labels that were written by hand can form a cycle.
+/// Whether a container transitively depends on `target`. Hand-written labels can form a cycle.
 fn waits_for<'a>(state: &'a State, from: Entry<'a>, target: &str) -> bool {
     let (mut pending, mut visited) = (vec![from], BTreeSet::new());
     while let Some((id, container)) = pending.pop() {
@@ -58,7 +59,7 @@ fn waits_for<'a>(state: &'a State, from: Entry<'a>, target: &str) -> bool {
     visited.contains(target)
 }
 
-/// The containers from one that has failed up to this one, each of which waits for the one before; none if no failure holds it up.
+/// The dependency chain from a failed container to this one; `None` if no failure blocks it.
 pub(crate) fn chain_from_failure<'a>(
     state: &'a State,
     (id, container): Entry<'a>,
@@ -70,7 +71,8 @@ pub(crate) fn chain_from_failure<'a>(
     if !container.is_moving() || !visited.insert(id) {
         return None;
     }
-    // One that is not to start holds others up only until it is created, and that waits only for those that it names.
+    // A container that will not be started blocks others only until it is created, and creation waits only
+    // for containers it references.
     let needs_start = container.run_state() == RunState::Running;
     let dependencies = dependencies(state, container)
         .into_iter()
@@ -85,7 +87,7 @@ pub(crate) fn chain_from_failure<'a>(
 }
 
 impl Agent<'_> {
-    /// Whether this host has the instance that a container's placement means.
+    /// Whether this host has the instance for the container's current placement.
     fn has_instance(&self, local: &LocalState, (id, container): Entry<'_>) -> bool {
         let is_created = local
             .instances
@@ -98,7 +100,7 @@ impl Agent<'_> {
         referenced_containers(state, container).all(|other| self.has_instance(local, other))
     }
 
-    /// A dependency that has ended or is unhealthy holds nothing up.
+    /// Whether a container's dependencies allow it to start. An exited or unhealthy dependency does not block it.
     pub(super) fn may_start(
         &self,
         state: &State,

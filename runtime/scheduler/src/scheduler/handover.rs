@@ -1,5 +1,5 @@
-//! Planned moves, for a drain or a rebalance: the scheduler begins and aborts them, and the two agents carry them out (ADR 25).
-//! One group leaves a host at a time, and the next one only when it is ready for requests.
+//! Planned moves for a drain or rebalance: the scheduler starts and aborts them, and the two agents carry
+//! them out (ADR 25). Groups leave a host one at a time, each after the previous one is ready for requests.
 
 use std::collections::BTreeMap;
 
@@ -11,16 +11,16 @@ use crate::host_selection::HostCheck;
 use crate::keys;
 use crate::state::Stored;
 
-/// Why a group stays on a drained host.
+/// Reasons why a group stays on a drained host.
 const REASON_STOPPED: &str = "it does not run";
 const REASON_STARTED_AFTER_DRAIN: &str = "it was started after the drain; repeat berth drain to move it";
 const REASON_HOST_UNRESPONSIVE: &str = "its host was silent; repeat berth drain to move it";
 
 impl<'a> SchedulingRound<'a, '_> {
-    /// Moves a group from a host that is there: to the host that an order names, or away from a drained one.
+    /// Moves a group off a live host, either to the target of a move order or because the host is drained.
     pub(super) fn hand_over(&mut self, group: &Group<'a>, order: Option<&'a Stored<MoveOrder>>) {
         let (state, source) = (self.state, group.current_host());
-        // What went wrong before the operator's command does not count: repeating the command tries again.
+        // Ignore failures from before the operator's command, so that repeating the command retries.
         let since = order
             .map(|order| order.index)
             .or(state.availability_index(source))
@@ -98,7 +98,7 @@ impl<'a> SchedulingRound<'a, '_> {
         if !group.members.iter().any(GroupMember::starts_after_handover) {
             return Some(REASON_STOPPED.to_owned());
         }
-        // `drain` has reported that it stays, and a move would lose its files.
+        // `drain` has already reported that the container stays, and a move would lose its files.
         let plan = group.first().container.plan.as_ref();
         let stays = plan
             .filter(|plan| plan.index > since)
@@ -106,7 +106,7 @@ impl<'a> SchedulingRound<'a, '_> {
         if matches!(stays, Some(REASON_STOPPED | REASON_STARTED_AFTER_DRAIN)) {
             return Some(REASON_STARTED_AFTER_DRAIN.to_owned());
         }
-        // The same holds for a container that waited for its host.
+        // A container that waited for its lost host also stays, because a move would lose its files.
         let was_lost = plan.is_some_and(|plan| plan.waits.ends_with(REASON_NO_RESTART_POLICY));
         let is_away = !self.state.is_ready(group.current_host()) && !group.fails_over();
         if stays == Some(REASON_HOST_UNRESPONSIVE) || was_lost || is_away {
@@ -119,7 +119,8 @@ impl<'a> SchedulingRound<'a, '_> {
                 .members
                 .iter()
                 .any(|member| member.request.service == *service);
-            // An unhealthy replica may recover, so it counts until then. One that has exited counts for one command.
+            // An unhealthy replica blocks the move until it recovers. An exited replica blocks only the
+            // current command.
             let has_left = (placement.index > since || other.run_state() == RunState::Running)
                 && placement.host != group.current_host()
                 && other.plan.as_ref()?.from == group.current_host();
@@ -176,7 +177,8 @@ impl<'a> SchedulingRound<'a, '_> {
         let is_incomplete = state
             .moving_with(container)
             .any(|(_, other)| other.host() != Some(target));
-        // Once a member has stopped, the group waits for the host: the others may be about to stop.
+        // Once a member has stopped, the group waits for the target host, because the other members may be
+        // about to stop.
         let has_paused = !state.is_ready(target)
             && state
                 .moving_with(container)
@@ -185,7 +187,7 @@ impl<'a> SchedulingRound<'a, '_> {
             .then(|| "the cluster has changed".to_owned())
     }
 
-    /// The host of a group is making a container that will belong to it.
+    /// Whether the group's host is creating a container that will join the group.
     fn has_pending_member(&self, group: &Group<'a>) -> bool {
         let containers = self
             .ledger()

@@ -1,8 +1,8 @@
-//! Groups that have a host, and may need another one. Planned moves are in `handover`.
+//! Reconciles placed groups, which may need a new host. Planned moves are in `handover`.
 //!
 //! ```text
-//!   fail-over   the lease ends ─► registrations go ─► new place ─► the new host takes it, and evicts the old instance ─► starts
-//!   return      the old host is back before that take: the place is its own again, and nothing was stopped
+//!   failover    the lease expires ─► registrations are removed ─► new placement ─► the new host claims it and evicts the old instance ─► start
+//!   recovery    the old host returns before that claim: the placement is reverted, and nothing is stopped
 //! ```
 
 use std::collections::BTreeMap;
@@ -18,11 +18,12 @@ use crate::keys;
 use crate::state::{ContainerState, State};
 use crate::writes::TransactionBuilder;
 
-/// Containers of one transaction. The store takes 100 conditions and writes; a container needs eight at most.
+/// Maximum containers moved per transaction. The store allows 100 conditions and writes, and a container
+/// needs at most eight.
 pub(super) const MAX_MOVES: usize = 12;
-/// Why a running container waits for its lost host.
+/// The reason reported when a running container waits for its lost host instead of failing over.
 pub(super) const REASON_NO_RESTART_POLICY: &str = "no restart policy";
-/// Milliseconds after which a host tries again that could not make a container, where no other one fits.
+/// Milliseconds before a host retries a container that it failed to create, when no other host fits.
 const RETRY_DELAY_MS: u64 = 5_000;
 
 impl<'a> SchedulingRound<'a, '_> {
@@ -93,7 +94,7 @@ impl<'a> SchedulingRound<'a, '_> {
         )
     }
 
-    /// The host that still has all copies of a group that was placed elsewhere, if it is back.
+    /// The group's previous host, if it has recovered and still has all the group's instances.
     fn recovered_host(&self, group: &Group<'a>) -> Option<&'a str> {
         let holder = group.first().container.intact_instance()?.host.as_str();
         let has_all = group.members.iter().all(|member| {
@@ -152,7 +153,8 @@ impl<'a> SchedulingRound<'a, '_> {
         }
     }
 
-    /// The containers of a host that an operator has removed went with it. It may still run, and then keeps them.
+    /// Deletes the records of a group whose host was removed by an operator. If that host is still running,
+    /// it keeps the containers.
     fn delete_group_records(&mut self, group: &Group<'a>) {
         let current_host = group.current_host();
         for member in group
@@ -173,7 +175,8 @@ impl<'a> SchedulingRound<'a, '_> {
         }
     }
 
-    /// A new host: one that has not failed, with the same ports, and with the images at hand.
+    /// Selects a new host for a group, preferring one where it has not failed, its ports are free and its
+    /// images are present.
     pub(super) fn choose_for(&self, group: &Group<'a>, filters: Vec<HostCheck<'a>>) -> HostSelection<'a> {
         let plans = || {
             group
@@ -202,7 +205,7 @@ impl<'a> SchedulingRound<'a, '_> {
         query.choose(self.ledger())
     }
 
-    /// The new host of a group could not make or start a member.
+    /// Handles the new host's failure to create or start a group member.
     fn handle_failure(&mut self, group: &Group<'a>, member: GroupMember<'a>) {
         self.mark_moving(group);
         let message = member.container.failed().map_or("", |failure| &failure.message);
@@ -220,7 +223,7 @@ impl<'a> SchedulingRound<'a, '_> {
         let has_started = group.members.iter().any(|member| {
             member.container.is_settled() && member.is_running() && member.observed.health != Health::Starting
         });
-        // Once the group has retried here, the members that run have files to lose.
+        // Once the group has been retried on this host, moving it would lose the running members' files.
         let has_retried = |member: &GroupMember<'_>| {
             let plan = member.container.plan.as_ref();
             plan.is_some_and(|plan| plan.failed.contains_key(&member.placement.host))
@@ -234,10 +237,10 @@ impl<'a> SchedulingRound<'a, '_> {
         let is_due = self
             .timers
             .has_elapsed(Timer::Failed(member.placement.index), RETRY_DELAY_MS);
-        // Each round over the hosts would leave volumes behind, and restart the members that do run.
+        // Each pass over the hosts would leave orphaned volumes and restart the running members.
         let has_volumes = |member: &GroupMember<'_>| !member.observed.anonymous_volumes.is_empty();
         let tries_others = !stays && !has_started && !group.members.iter().any(has_volumes);
-        // All that have failed try again at once, so that a group does not wait once for each member.
+        // Retry all failed members together, so that the group does not wait one delay per member.
         for member in &group.members {
             match member.container.failed() {
                 Some(_) if is_due => self.retry(member, tries_others),
@@ -251,7 +254,8 @@ impl<'a> SchedulingRound<'a, '_> {
         }
     }
 
-    /// The same place under a new index is a new try. With `tries_others`, the hosts that have failed get another one too.
+    /// Triggers a retry by rewriting the same placement at a new index. With `tries_others`, hosts that
+    /// failed earlier become eligible again.
     fn retry(&mut self, member: &GroupMember<'a>, tries_others: bool) {
         let mut plan = member.container.clone_plan();
         if tries_others {
@@ -268,7 +272,7 @@ impl<'a> SchedulingRound<'a, '_> {
         self.send(writes.set(keys::container(member.id, "place"), &**member.placement));
     }
 
-    /// The first transactions of a move were written and the others were not.
+    /// Brings a group back onto one host after only some transactions of its move were applied.
     fn reunite_group(&mut self, group: &Group<'a>) {
         let filters = vec![HostCheck::OneOf(
             "has a part of its group".to_owned(),
@@ -287,7 +291,7 @@ impl<'a> SchedulingRound<'a, '_> {
         }
     }
 
-    /// A group stays where it is. If it would fail over, another host keeps its images.
+    /// Keeps a group on its host. If it can fail over, assigns a standby host to prefetch its images.
     pub(super) fn keep_on_host(&mut self, group: &Group<'a>, stays: &str) {
         let (state, current_host) = (self.state, group.current_host());
         let current_standby = group
@@ -331,7 +335,7 @@ impl<'a> SchedulingRound<'a, '_> {
 
     pub(super) fn update_plans(&mut self, group: &Group<'a>, standby: &str, waits: &str, stays: &str) {
         for member in &group.members {
-            // A reason to stay is written again after each command: `drain` does not believe an older one.
+            // Rewrite the reason for staying after each operator command, because `drain` ignores older reasons.
             let command_index = self
                 .state
                 .settings
@@ -370,8 +374,8 @@ impl<'a> SchedulingRound<'a, '_> {
         }
     }
 
-    /// An old instance on a host that is back, of a member whose new host was lost before it took over. The group cannot return,
-    /// since other members have moved, and no new host is there to evict the instance.
+    /// A member's old instance on a recovered host, when its new host was lost before taking over. The group
+    /// cannot return because other members have moved, and there is no new host to evict the instance.
     fn stranded_instance(&self, member: &GroupMember<'a>) -> Option<&'a Placement> {
         let is_stranded = |instance: &&Placement| {
             self.state.is_ready(&instance.host) && self.state.is_lost(&member.placement.host)
@@ -379,7 +383,8 @@ impl<'a> SchedulingRound<'a, '_> {
         member.container.intact_instance().filter(is_stranded)
     }
 
-    /// Places the members that are elsewhere on a host. A planned move passes the hosts that have failed with it so far.
+    /// Moves to `host` the members that are not there yet. For a planned move, `handover` lists the hosts
+    /// that have failed so far.
     pub(super) fn relocate(
         &mut self,
         group: &Group<'a>,
@@ -453,7 +458,7 @@ impl<'a> SchedulingRound<'a, '_> {
         if is_lost {
             writes.if_lost_and_unregistered(from);
         }
-        // Without a handover, a host that is there removes its instance before the next one takes over.
+        // Without a handover, a live host removes its instance before the new host takes over.
         let evicts = !is_lost && container.is_claimed() && plan.handover.is_empty();
         let reverted = member
             .container
@@ -482,9 +487,9 @@ impl<'a> SchedulingRound<'a, '_> {
     }
 }
 
-/// A reason that names the data which does not move with a container.
+/// The explanation that lists the anonymous volumes which a move leaves behind.
 fn data_left_behind(state: &State, group: &Group<'_>, member: &GroupMember<'_>, to: &str) -> Option<String> {
-    // If the last move has not succeeded, the data is where that one left it.
+    // If the previous move did not succeed, the data is still where that move left it.
     let has_failed = |other: &GroupMember<'_>| other.container.failed().is_some();
     let container = member.container;
     if container.is_claimed() && (!container.is_settled() || group.members.iter().any(has_failed)) {

@@ -1,4 +1,4 @@
-//! Containers that no host has made yet: a client waits for each.
+//! Schedules containers that no host has created yet. A client is waiting for each of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,9 +9,10 @@ use crate::host_selection::{HostCheck, PlacementQuery};
 use crate::keys;
 use crate::state::{Container, Stored};
 
-/// Milliseconds for which a request waits for room before it is refused: `docker rm` returns before the scheduler hears of it.
+/// Milliseconds that a request waits for capacity before it is rejected, because `docker rm` returns before
+/// the scheduler sees the removal.
 const REJECTION_GRACE_MS: u64 = 1_000;
-/// Milliseconds after which a host that has not taken a new container is passed over: it may be dead with its lease still running.
+/// Milliseconds before a host that has not claimed a new container is skipped; it may be dead with an unexpired lease.
 const CLAIM_TIMEOUT_MS: u64 = 2_000;
 /// Seconds for which `berth why` can show a rejection.
 const REJECTION_TTL: u64 = 3_600;
@@ -20,7 +21,7 @@ const CONFLICT: u16 = 409;
 const SERVER_ERROR: u16 = 500;
 const UNAVAILABLE: u16 = 503;
 
-/// A container that waits.
+/// A requested container that has not been created yet.
 #[derive(Debug, Clone, Copy)]
 struct PendingContainer<'a> {
     id: &'a str,
@@ -31,7 +32,7 @@ struct PendingContainer<'a> {
 /// The containers that use each network, container or volume, with their hosts.
 type ResourceUsers<'a> = BTreeMap<&'a LocalResource, Vec<(&'a str, &'a str)>>;
 
-/// Notes what a container on a host uses.
+/// Records the networks, containers and volumes that a container on `host` uses.
 fn record_user<'a>(users: &mut ResourceUsers<'a>, id: &'a str, container: &'a Container, host: &'a str) {
     let pins = container.request.iter().flat_map(|request| &request.value.pins);
     let volumes = pins
@@ -112,7 +113,7 @@ impl<'a> SchedulingRound<'a, '_> {
         false
     }
 
-    /// A host has been chosen, and has not made it yet. Returns another one.
+    /// Handles a container that is placed but not yet created. Returns the new host if it is reassigned.
     fn reconcile_placed(
         &mut self,
         pending: PendingContainer<'a>,
@@ -120,7 +121,8 @@ impl<'a> SchedulingRound<'a, '_> {
         users: &ResourceUsers<'a>,
     ) -> Option<&'a str> {
         let host = self.state.host_name(&placement.host);
-        // What shares something with others may have drawn them to its host.
+        // A container that shares resources cannot be reassigned: others may have been placed on its host
+        // because of it.
         let is_soft = pending.container.failed().is_some_and(|failure| failure.is_soft);
         let is_unshared = |pin: &'a Pin| {
             is_soft && pin.is_soft && self.users_of(pin, users).iter().all(|(id, _)| *id == pending.id)
@@ -161,14 +163,14 @@ impl<'a> SchedulingRound<'a, '_> {
             self.write_placement(pending, &placement.value.host, &plan);
             return None;
         }
-        // A slow host is better than none.
+        // Keep waiting for a host that is only slow.
         if pending.container.failed().is_some() || self.state.is_lost(&placement.host) {
             self.reject(pending, status, why);
         }
         None
     }
 
-    /// Chooses the first host.
+    /// Chooses a container's initial host.
     fn schedule_initial(
         &mut self,
         pending: PendingContainer<'a>,
@@ -199,7 +201,7 @@ impl<'a> SchedulingRound<'a, '_> {
         Some(self.write_placement(pending, host, &plan))
     }
 
-    /// What a request wants of a host; none while containers move that it has to be with.
+    /// The placement query for a request; `None` while containers that it must be colocated with are moving.
     fn query(&self, pending: PendingContainer<'a>, users: &ResourceUsers<'a>) -> Option<PlacementQuery<'a>> {
         let mut query = PlacementQuery::new(self.ledger(), [(pending.id, pending.container)].into_iter());
         for pin in &pending.request.value.pins {
@@ -229,8 +231,8 @@ impl<'a> SchedulingRound<'a, '_> {
         Some(query)
     }
 
-    /// The cluster's containers that show where something is. Networks and containers move with them; a volume with data is where
-    /// the request has found it.
+    /// The placed containers that determine a resource's current host. Networks and containers move with
+    /// them; a volume with data stays where it was at request time.
     fn users_of(&self, pin: &'a Pin, users: &ResourceUsers<'a>) -> Vec<(&'a str, &'a str)> {
         if matches!(pin.tie, LocalResource::Volume(_)) && !pin.is_soft {
             return Vec::new();
@@ -278,7 +280,7 @@ impl<'a> SchedulingRound<'a, '_> {
 }
 
 impl Rejection {
-    /// Docker's words for a name that another container has.
+    /// Docker's error message for a container name conflict.
     #[must_use]
     pub fn name_in_use(name: &str, holder: &str) -> String {
         format!(

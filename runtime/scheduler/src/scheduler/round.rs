@@ -1,4 +1,4 @@
-//! One look at the whole state: first the groups that have to move, then the new requests.
+//! One scheduling pass over the whole state: first groups that must move, then new requests.
 
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
@@ -13,22 +13,24 @@ use crate::ledger::ResourceLedger;
 use crate::state::{Container, ContainerState, State};
 use crate::writes::TransactionBuilder;
 
-/// Transactions of one round; the rest is decided in the next one.
+/// Maximum transactions per round; the rest are deferred to the next round.
 const MAX_TRANSACTIONS: usize = 1_000;
-/// Milliseconds that a host of an older version gets for correcting its records after a restore: more than one lease.
+/// Milliseconds that an older-version host gets to correct its records after a restore; longer than one lease TTL.
 const RESTORE_GRACE_MS: u64 = 15_000;
 
-/// What a round knows and has decided. Room that it frees is not given away before the next round: the store may refuse that move.
+/// The inputs and decisions of one scheduling round. Capacity freed by a move is not reused until the next
+/// round, because the store may reject the move.
 #[derive(Debug)]
 pub(super) struct SchedulingRound<'a, 't> {
     pub(super) state: &'a State,
-    /// It is the dearest part of a round, and one without work does not need it.
+    /// Built lazily: it is the most expensive part of a round, and an idle round does not need it.
     ledger: OnceCell<ResourceLedger<'a>>,
     pub(super) timers: &'t mut Timers,
     pub(super) losses: HostLosses,
-    /// Containers that are on their way to another host, or are about to be.
+    /// Containers that are moving, or about to move, to another host.
     pub(super) moving: BTreeSet<&'a str>,
-    /// Hosts that are handing a group over: one at a time, so that a service loses one copy at a time.
+    /// Hosts that are handing over a group. Each moves one group at a time, so a service loses only one
+    /// replica at a time.
     pub(super) handing_over: BTreeSet<&'a str>,
     /// Containers that have moved, and are unhealthy or have failed since.
     pub(super) unhealthy_after_move: Vec<&'a Container>,
@@ -90,21 +92,21 @@ impl<'a, 't> SchedulingRound<'a, 't> {
 
     pub(super) fn ledger_mut(&mut self) -> &mut ResourceLedger<'a> {
         self.ledger();
-        self.ledger.get_mut().expect("it was made just now")
+        self.ledger.get_mut().expect("the ledger was just initialized")
     }
 
     pub(super) fn is_full(&self) -> bool {
         self.transactions.len() >= MAX_TRANSACTIONS
     }
 
-    /// A transaction that only this term's scheduler can write.
+    /// Starts a transaction that is conditional on the current scheduler term.
     pub(super) fn writes(&self) -> TransactionBuilder {
         let mut writes = TransactionBuilder::default();
         writes.if_key_unchanged(keys::scheduler(), self.state.scheduler.as_ref());
         writes
     }
 
-    /// The same for a move to a host, which has to be as it was seen.
+    /// Starts a transaction for a move to `host`, also conditional on that host's lease and settings being unchanged.
     pub(super) fn writes_to(&self, host: &str) -> TransactionBuilder {
         let mut writes = self.writes();
         writes.if_lease(host, self.state.leases.get(host).map_or("", String::as_str));
@@ -116,7 +118,7 @@ impl<'a, 't> SchedulingRound<'a, 't> {
         self.transactions.push(writes.build());
     }
 
-    /// Changes the plan of a container, if that is a change.
+    /// Applies `change` to a container's plan, and writes the plan if it differs.
     pub(super) fn replan(&mut self, id: &str, container: &Container, change: impl FnOnce(&mut Plan)) {
         let mut plan = container.clone_plan();
         change(&mut plan);
@@ -134,7 +136,7 @@ impl<'a, 't> SchedulingRound<'a, 't> {
         );
     }
 
-    /// Removes the registrations of a lost host, by ending the lease that they hang on. True when it has none.
+    /// Removes a lost host's registrations by deleting the lease they are attached to. Returns true if it has none.
     pub(super) fn unregister(&mut self, host: &'a str) -> bool {
         let Some(lease) = self.state.registrations.get(host) else {
             return true;
@@ -150,7 +152,7 @@ impl<'a, 't> SchedulingRound<'a, 't> {
         false
     }
 
-    /// Lookups must not name a lost host, also where none of its containers moves.
+    /// Service lookups must not return a lost host, even if none of its containers moves.
     fn unregister_lost_hosts(&mut self) {
         let state = self.state;
         for host in state.registrations.keys().filter(|host| state.is_lost(host)) {
@@ -160,7 +162,8 @@ impl<'a, 't> SchedulingRound<'a, 't> {
         }
     }
 
-    /// After a restore each host deletes its own mark, unless it has been removed or is too old to know of marks.
+    /// Deletes the restore markers of hosts that were removed or are too old to support them. Other hosts
+    /// delete their own.
     fn unmark_restored_hosts(&mut self) {
         let state = self.state;
         for host in state.restored.keys() {
@@ -177,7 +180,8 @@ impl<'a, 't> SchedulingRound<'a, 't> {
         }
     }
 
-    /// A container of a backup whose name a confirmed one has was removed or renamed since. Its host claims a renamed one back.
+    /// Deletes restored records whose name now belongs to a confirmed container: they were removed or renamed
+    /// after the backup. A renamed container is reclaimed by its host.
     fn delete_replaced_records(&mut self) {
         let state = self.state;
         if state.restored.is_empty() {
@@ -205,7 +209,7 @@ impl<'a, 't> SchedulingRound<'a, 't> {
         }
     }
 
-    /// A lost host carries no eviction out, and one that has left the cluster never will.
+    /// Garbage-collects evictions for hosts that have left the cluster and will never carry them out.
     fn collect_evictions(&mut self) {
         let state = self.state;
         for ((host, id), eviction) in &state.evictions {

@@ -1,52 +1,54 @@
-//! For how long the scheduler has seen something. A timer runs as long as each round asks for it.
+//! Tracks how long the scheduler has observed a condition. A timer keeps running only while every round queries it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::state::State;
 
-/// Milliseconds between the end of a lease and the first move: leases that end together are seen one after the other.
+/// Milliseconds between a lease expiry and the first move, because leases that expire together are observed
+/// one at a time.
 const FAILOVER_DELAY_MS: u64 = 250;
-/// Milliseconds for which nothing moves after more than half of the hosts have vanished.
+/// Milliseconds for which failover is suspended after more than half of the hosts are lost.
 const MASS_LOSS_DELAY_MS: u64 = 60_000;
-/// Milliseconds between two searches for a stand-by that was not found: each asks every host, and many groups never have one.
+/// Milliseconds between retries of a failed standby search. Each search checks every host, and many groups
+/// never find a standby.
 const STANDBY_SEARCH_INTERVAL_MS: u64 = 2_000;
 
-/// What is timed. The numbers are indexes of the store, which tell one case from the next.
+/// A timed condition. The numbers are store indexes, which distinguish one occurrence from the next.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Timer {
     /// A host has no lease.
     HostLost(String),
-    /// A host has had a lease since a restore.
+    /// A host has regained its lease after a restore.
     HostReturned(String),
-    /// No host schedules after this term.
+    /// There has been no active scheduler since this term.
     NoScheduler(u64),
-    /// In a term, a request is not scheduled.
+    /// A request is still unscheduled in this term.
     Unscheduled(u64, u64),
     /// No host fits a request.
     Unschedulable(u64),
-    /// The host of a place has not taken it.
+    /// The assigned host has not claimed a placement.
     Unclaimed(u64),
-    /// The host of a place has failed, and no other one fits.
+    /// A placement failed on its host, and no other host fits.
     Failed(u64),
 }
 
-/// The hosts without a lease, as far as their containers may move.
+/// Lost hosts whose containers must not fail over yet.
 #[derive(Debug, Default)]
 pub(super) struct HostLosses {
-    /// Those whose lease has only just ended.
+    /// Hosts whose lease has only just expired.
     pub(super) recent: BTreeSet<String>,
-    /// Those that vanished with most of the others: that is a network, and not so many deaths.
+    /// Hosts lost together with most others, which suggests a network failure rather than crashes.
     pub(super) mass_loss: BTreeSet<String>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Timers {
     now: u64,
-    /// When each began, as of the last round and of this one.
+    /// The start time of each timer, in the previous round and in the current one.
     previous: BTreeMap<Timer, u64>,
     running: BTreeMap<Timer, u64>,
     due: Option<u64>,
-    /// The places for which no stand-by was found, since this time and version of the state.
+    /// Indexes of placements for which no standby was found since the time and state version in `last_search`.
     without_standby: BTreeSet<u64>,
     last_search: (u64, u64),
 }
@@ -62,7 +64,7 @@ impl Timers {
         self.previous.clear();
     }
 
-    /// When the next one runs out.
+    /// When the next timer expires.
     pub(super) fn next_deadline(&self) -> Option<u64> {
         self.due
     }
@@ -80,7 +82,8 @@ impl Timers {
         self.due = Some(self.due.map_or(time, |due| due.min(time)));
     }
 
-    /// Whether to search a stand-by for the place of this index now. If not, a round follows when it is time.
+    /// Whether to search now for a standby for the placement with this index. If not, a later round is
+    /// scheduled for the search.
     pub(super) fn may_search(&mut self, placement: u64, state: &State) -> bool {
         if self.now >= self.last_search.0 + STANDBY_SEARCH_INTERVAL_MS {
             self.without_standby.clear();
@@ -98,11 +101,11 @@ impl Timers {
         self.without_standby.insert(placement);
     }
 
-    /// Every host times the losses, so that one that becomes the scheduler knows how old they are.
+    /// Every host tracks how long others have been lost, so that a new scheduler already has those times.
     pub(super) fn losses(&mut self, state: &State) -> HostLosses {
         let mut losses = HostLosses::default();
         let mut old = 0;
-        // Both lists are sorted, and every host walks them at every change: that is cheaper than a look-up for each.
+        // Merge the two sorted lists instead of looking up each host, because every host runs this on every change.
         let mut leases = state.leases.keys().peekable();
         for host in state.hosts.keys() {
             while leases.next_if(|lease| *lease < host).is_some() {}

@@ -1,4 +1,4 @@
-//! What agents do with a store that is late, silent or restored, and who schedules.
+//! Tests of scheduler election, and of agents with a lagging, unresponsive or restored store.
 
 use super::cluster::{Cluster, LEASE, named_request, prefer_host};
 use crate::{
@@ -56,7 +56,7 @@ fn evicted_instance_is_removed_before_its_name_is_reused() {
     cluster.write(&submit("new", &named_request("web")));
     cluster.wait(0);
     let Some((_, ReconcileStep::Write(claim))) = cluster.next_steps("a").into_iter().next() else {
-        panic!("no take");
+        panic!("no claim transaction");
     };
     cluster.write(&claim);
     assert_eq!(

@@ -1,4 +1,4 @@
-//! A cluster for tests: a store without time, one scheduler, and engines that do at once what their agents say.
+//! A test cluster: an in-memory store without TTLs, one scheduler, and fake engines that run agent steps instantly.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,17 +25,17 @@ pub(super) struct Cluster {
     pub(super) locals: BTreeMap<String, LocalState>,
     /// Hosts whose agents do nothing, though they may have a lease.
     pub(super) stalled: BTreeSet<&'static str>,
-    /// Hosts whose engines create nothing, with the status of their error.
+    /// Hosts whose engines fail every create, with the HTTP status they return.
     pub(super) broken: BTreeMap<&'static str, u16>,
-    /// Containers that do not start on a host.
+    /// Pairs of host and container for which starting fails.
     pub(super) unstartable: Vec<(&'static str, &'static str)>,
-    /// The health of a container that an agent starts.
+    /// The initial health of a container started by an agent.
     pub(super) initial_health: Health,
-    /// What the engines did, as `a Start web`.
+    /// A log of engine actions, such as `a Start web`.
     pub(super) steps: Vec<String>,
 }
 
-/// A request whose container has its name as its id.
+/// A request for a container whose name is also its id.
 pub(super) fn named_request(name: &str) -> Request {
     let mut request = Request {
         name: name.to_owned(),
@@ -56,14 +56,14 @@ pub(super) fn rule(text: &str) -> Rule {
     Rule::parse(text).unwrap()
 }
 
-/// A request that prefers a host, and may leave it.
+/// A request with a soft constraint for `host`.
 pub(super) fn prefer_host(name: &str, host: &str) -> Request {
     request_with(name, |request| {
         request.constraints.push(rule(&format!("node==~{host}")))
     })
 }
 
-/// A request for a container in a network that a host has, and that nothing may be using yet.
+/// A request for a container in a network that exists on `host` and may still be unused.
 pub(super) fn in_network(name: &str, host: &str) -> Request {
     request_with(name, |request| {
         let tie = LocalResource::Network("net".to_owned());
@@ -78,7 +78,7 @@ pub(super) fn in_network(name: &str, host: &str) -> Request {
 }
 
 impl Cluster {
-    /// Hosts with 4 GiB and 2 processors, whose ids are their names. The last one schedules.
+    /// Creates hosts with 4 GiB and 2 CPUs, using their names as ids. The last host is the scheduler.
     pub(super) fn of(hosts: &[&str]) -> Self {
         let last = hosts[hosts.len() - 1];
         let mut cluster = Self {
@@ -119,7 +119,7 @@ impl Cluster {
         self.put(key, Some(&to_json(document)));
     }
 
-    /// Whether the store takes it.
+    /// Applies a transaction, and returns whether its conditions held.
     pub(super) fn write(&mut self, transaction: &Transaction) -> bool {
         assert!(transaction.conditions.len() + transaction.writes.len() <= 100);
         let conditions_hold =
@@ -185,7 +185,7 @@ impl Cluster {
         self.set(&keys::of("settings", host), &settings);
     }
 
-    /// Ends the leases of hosts, and lets a second pass.
+    /// Expires the hosts' leases and advances the clock by one second.
     pub(super) fn lose_hosts(&mut self, hosts: &[&str]) {
         for host in hosts {
             self.put(&keys::of("leases", host), None);
@@ -206,13 +206,10 @@ impl Cluster {
         Agent { host, lease: LEASE }.reconcile(&self.state, &self.locals[host])
     }
 
-    /// Lets milliseconds pass, and then runs scheduler and agents until they are idle.
+    /// Advances the clock, then runs the scheduler and agents until they are idle.
     pub(super) fn wait(&mut self, duration_ms: u64) {
         self.now += duration_ms;
-        assert!(
-            (0..200).any(|_| !self.step()),
-            "the cluster does not come to rest"
-        );
+        assert!((0..200).any(|_| !self.step()), "the cluster does not converge");
     }
 
     /// One round of the scheduler and of each agent; false if all were idle.
@@ -230,7 +227,7 @@ impl Cluster {
         has_acted
     }
 
-    /// One step for each container of a host; false if there was none.
+    /// Runs one reconcile step for each container of a host; false if there was none.
     pub(super) fn run_agent(&mut self, host: &str) -> bool {
         let steps = self.next_steps(host);
         for (id, step) in &steps {
@@ -384,7 +381,7 @@ impl Cluster {
         hosts.map(|(host, _)| host.as_str()).collect()
     }
 
-    /// Goes back to a backup as `berth restore` does.
+    /// Restores a backup as `berth restore` does.
     pub(super) fn restore(&mut self, backup: impl FnOnce(&mut Self)) {
         backup(self);
         let keys = self
@@ -397,7 +394,7 @@ impl Cluster {
         });
     }
 
-    /// The store as it is now.
+    /// Snapshots the store, and returns a closure that rolls back to the snapshot.
     pub(super) fn backup(&self) -> impl FnOnce(&mut Self) + use<> {
         let (keys, mut state) = (self.keys.clone(), self.state.clone());
         move |cluster| {

@@ -1,4 +1,4 @@
-//! Planned moves, and what the scheduler learns from hosts.
+//! Tests of planned moves and of the scheduler's use of host reports.
 
 use berth_wire::cluster::Availability;
 use serde_json::json;
@@ -108,7 +108,7 @@ fn partially_started_group_tries_each_host_once() {
     for _ in 0..5 {
         cluster.wait(5_000);
     }
-    // A host that comes back does not take the running member's files.
+    // A recovered host must not trigger a move that loses the running member's files.
     cluster.revive("a");
     cluster.wait(5_000);
     let creations = cluster.steps.iter().filter(|step| step.ends_with("Create db"));
@@ -303,7 +303,7 @@ fn aborted_move_does_not_restart_a_container_that_exited_on_its_own() {
     let mut cluster = Cluster::of(&["a", "b", "c"]);
     cluster.set_availability("c", Availability::Pause);
     cluster.run(&prefer_host("job", "a"));
-    // An earlier move has stopped it, and it ran again.
+    // An earlier aborted move stops and restarts the container.
     cluster.unstartable.push(("b", "job"));
     drain(&mut cluster);
     assert_eq!(cluster.running("job"), ["a"]);
@@ -379,7 +379,7 @@ fn start_is_cancelled_only_while_blocked_by_a_failure() {
     let cancel = |cluster: &Cluster, id| crate::cancel_start(&cluster.state, id);
     let (cancel_api, cancel_web) = (cancel(&cluster, "api").unwrap(), cancel(&cluster, "web").unwrap());
     assert!(cluster.write(&cancel_api));
-    // Its agent may be starting it now.
+    // The agent may now be starting `web`.
     assert!(!cluster.write(&cancel_web));
     assert_eq!(cancel(&cluster, "web"), None);
 }

@@ -1,11 +1,11 @@
-//! Fail-over, return, drain and rebalance.
+//! Tests of failover, host recovery, drain and rebalance.
 
 use berth_wire::cluster::{Availability, Strategy};
 
 use super::cluster::{Cluster, GIB, in_network, named_request, prefer_host, request_with, rule};
 use crate::{AWAY, ReschedulePolicy, RunState, keys, move_order, pinned_containers_on, rebalance};
 
-/// Three hosts, and `web` on the first.
+/// A three-host cluster with `web` running on the first host.
 fn web_on_a() -> Cluster {
     let mut cluster = Cluster::of(&["a", "b", "c"]);
     assert_eq!(cluster.run(&named_request("web")), "a");
@@ -307,7 +307,7 @@ fn after_a_restore_containers_wait_until_their_host_has_confirmed_them_or_is_rem
         row.host == "a" && row.fail_over.starts_with("it waits"),
         "{row:?}"
     );
-    // A lease alone confirms nothing.
+    // Regaining the lease does not by itself confirm the host's containers.
     cluster.stalled.insert("a");
     cluster.revive("a");
     cluster.wait(0);
@@ -321,7 +321,7 @@ fn after_a_restore_containers_wait_until_their_host_has_confirmed_them_or_is_rem
     cluster.lose_hosts(&["a"]);
     assert_eq!(cluster.row("web").host, "b");
 
-    // An older host only gets time.
+    // An older-version host cannot confirm, so its marker is removed after a grace period.
     let mut cluster = restored();
     cluster.set_host_document("a", |host| host.facts.clear());
     cluster.stalled.insert("a");

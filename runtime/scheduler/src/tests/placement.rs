@@ -1,4 +1,4 @@
-//! Which host gets a new container, and the words for those that do not.
+//! Tests of host selection for new containers, and of the reasons given for excluded hosts.
 
 use berth_wire::cluster::{Availability, Strategy};
 use serde_json::json;
@@ -125,7 +125,7 @@ fn unschedulable_request_is_rejected_with_all_reasons() {
     assert!(cluster.state.containers.is_empty());
     assert!(
         !cluster.write(&submit("db", &db)),
-        "a request that comes twice is answered once"
+        "a duplicate request is handled only once"
     );
 }
 
@@ -245,7 +245,10 @@ fn host_that_does_not_claim_a_request_is_skipped() {
     assert_eq!(cluster.row("web").host, "a");
     cluster.wait(2_000);
     assert_eq!(cluster.steps, ["b Create web"]);
-    assert!(!cluster.write(&withdraw("web")), "a host has begun with it");
+    assert!(
+        !cluster.write(&withdraw("web")),
+        "a host has already claimed the request"
+    );
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! A restored backup repeats no command, and undoes none that follows it.
+//! Tests that restoring a backup neither repeats earlier commands nor undoes later ones.
 
 use berth_wire::cluster::Availability;
 
@@ -127,7 +127,7 @@ fn a_claim_evicts_the_instance_that_a_fail_over_has_replaced() {
     assert!(cluster.running("web").is_empty() && cluster.state.evictions.is_empty());
 }
 
-/// Moves `web` until it runs on b, which is then lost before it has taken the container over.
+/// Moves `web` until it runs on host b, then loses b before it has claimed the container.
 fn abort_a_move(cluster: &mut Cluster) {
     move_web(cluster, "b");
     assert!((0..10).any(|_| cluster.step() && cluster.running("web") == ["b"]));

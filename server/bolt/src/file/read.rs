@@ -1,4 +1,4 @@
-//! Reads the buckets of a file that may be damaged in any way, one node at a time.
+//! Reads the buckets of a bbolt file one node at a time. The file may be arbitrarily corrupt.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Seek, SeekFrom};
@@ -6,18 +6,18 @@ use std::io::{Read, Seek, SeekFrom};
 use super::{BRANCH, HEADER_BYTES, IS_BUCKET, LEAF, META_BYTES, VERSION, checksum, is_database};
 use crate::error::ReadError;
 
-/// The sizes of a page that are read; bbolt takes that of its machine.
+/// The accepted page sizes; bbolt uses its machine's page size.
 const PAGE_SIZE_RANGE: std::ops::RangeInclusive<u64> = 512..=1 << 24;
 
-/// The most levels of a tree. Branches have two children at least, so a sound file stays below; a deeper one is damaged.
+/// Maximum tree depth. Branches have at least two children, so only a corrupt file can be deeper.
 const MAX_DEPTH: usize = 64;
 
-/// Where the keys of a bucket are.
+/// Where a bucket's keys are stored.
 #[derive(Clone, Debug)]
 pub(crate) enum Bucket {
-    /// In a tree with its root on this page.
+    /// A tree whose root is this page.
     Tree(u64),
-    /// In these bytes of a leaf, which were found on this page.
+    /// An inline bucket: the id of the containing page, and the bytes of its leaf.
     Inline(u64, Vec<u8>),
 }
 
@@ -39,23 +39,25 @@ struct Entry<'a> {
 
 type EntryVisitor<'a> = dyn FnMut(Entry<'_>) -> Result<(), ReadError> + 'a;
 
-/// An open file.
+/// Reads an open bbolt file.
 #[derive(Debug)]
 pub(crate) struct Reader<R> {
     file: R,
     meta: Meta,
-    /// The pages of the bucket that were read. No page has two parents, so reading ends, and costs no more than the file is long.
+    /// The visited pages of the current bucket. No page may be visited twice, so traversal terminates and is
+    /// linear in the file size.
     visited: Vec<bool>,
 }
 
 impl<R: Read + Seek> Reader<R> {
     /// Opens a file whose database has `bytes` bytes.
     pub(crate) fn new(mut file: R, bytes: u64) -> Result<Self, ReadError> {
-        // bbolt would go back to the other meta, and so silently to an earlier state.
+        // Require both meta pages to be valid. bbolt would fall back to the other one, silently reverting to
+        // an earlier state.
         let first = meta(&mut file, bytes, 0, 0)?;
         let second = meta(&mut file, bytes, 1, first.page_bytes)?;
         if second.page_bytes != first.page_bytes {
-            return Err(corrupt_page(1, "the two metas name different sizes of a page"));
+            return Err(corrupt_page(1, "the meta pages disagree on the page size"));
         }
         let meta = std::cmp::max_by_key(second, first, |meta| meta.transaction);
         let expected = meta.pages.saturating_mul(meta.page_bytes);
@@ -69,13 +71,13 @@ impl<R: Read + Seek> Reader<R> {
         }
     }
 
-    /// The buckets by their names.
+    /// Reads the top-level buckets, by name.
     pub(crate) fn buckets(&mut self) -> Result<BTreeMap<Vec<u8>, Bucket>, ReadError> {
         let mut buckets = BTreeMap::new();
         self.visit_entries(&Bucket::Tree(self.meta.root), &mut |entry| {
             let parts = entry.value.split_at_checked(HEADER_BYTES);
             let parts = parts.filter(|_| entry.flags & IS_BUCKET != 0);
-            let (header, leaf) = parts.ok_or(corrupt_page(entry.page, "a bucket belongs there"))?;
+            let (header, leaf) = parts.ok_or(corrupt_page(entry.page, "expected a bucket"))?;
             let bucket = match read_u64(header, 0) {
                 0 => Bucket::Inline(entry.page, leaf.to_vec()),
                 root => Bucket::Tree(root),
@@ -86,7 +88,7 @@ impl<R: Read + Seek> Reader<R> {
         Ok(buckets)
     }
 
-    /// Gives all keys of a bucket in their order, with their values.
+    /// Calls `visit` for each key and value of a bucket, in key order.
     pub(crate) fn for_each(
         &mut self,
         bucket: &Bucket,
@@ -94,7 +96,7 @@ impl<R: Read + Seek> Reader<R> {
     ) -> Result<(), ReadError> {
         self.visit_entries(bucket, &mut |entry| match entry.flags {
             0 => visit(entry.key, entry.value),
-            _ => Err(corrupt_page(entry.page, "a value belongs there")),
+            _ => Err(corrupt_page(entry.page, "expected a value")),
         })
     }
 
@@ -132,7 +134,7 @@ impl<R: Read + Seek> Reader<R> {
             let key = node
                 .get(start..start + read_u32(child, 4) as usize)
                 .filter(|_| start == used);
-            let key = key.ok_or(corrupt_page(page, "an element lies outside of its place"))?;
+            let key = key.ok_or(corrupt_page(page, "an element has an invalid offset or length"))?;
             used += key.len();
             // A branch repeats the first key of each child.
             let mut is_first_key = None;
@@ -147,7 +149,7 @@ impl<R: Read + Seek> Reader<R> {
         Ok(())
     }
 
-    /// A page with those that it overflows into.
+    /// Reads a page together with its overflow pages.
     fn node(&mut self, page: u64) -> Result<Vec<u8>, ReadError> {
         let page_bytes = self.meta.page_bytes;
         self.mark_visited(page, page)?;
@@ -203,7 +205,7 @@ fn meta(file: &mut (impl Read + Seek), bytes: u64, page: u64, offset: u64) -> Re
     }
     let page_bytes = u64::from(read_u32(meta, 8));
     if !PAGE_SIZE_RANGE.contains(&page_bytes) {
-        return Err(corrupt_page(page, "no page has that size"));
+        return Err(corrupt_page(page, "invalid page size"));
     }
     Ok(Meta {
         page_bytes,
@@ -213,11 +215,11 @@ fn meta(file: &mut (impl Read + Seek), bytes: u64, page: u64, offset: u64) -> Re
     })
 }
 
-/// The elements of a node.
+/// The element table of a node.
 fn element_table(page: u64, node: &[u8]) -> Result<&[u8], ReadError> {
     let end = HEADER_BYTES + usize::from(read_u16(node, 10)) * HEADER_BYTES;
     node.get(HEADER_BYTES..end)
-        .ok_or(corrupt_page(page, "it has more elements than room"))
+        .ok_or(corrupt_page(page, "its element table exceeds the page"))
 }
 
 fn visit_leaf(page: u64, node: &[u8], visit: &mut EntryVisitor<'_>) -> Result<(), ReadError> {
@@ -225,15 +227,15 @@ fn visit_leaf(page: u64, node: &[u8], visit: &mut EntryVisitor<'_>) -> Result<()
         return Err(corrupt_page(page, "it is neither a branch nor a leaf"));
     }
     let table = element_table(page, node)?;
-    // bbolt packs the elements behind the table. A gap shows that the count or a length has changed, and elements that shared their
-    // bytes could make gigabytes out of one node.
+    // bbolt packs keys and values directly after the element table. A gap means a corrupt count or length,
+    // and overlapping elements could expand one node to gigabytes.
     let mut used = HEADER_BYTES + table.len();
     for (number, element) in table.chunks_exact(HEADER_BYTES).enumerate() {
         let [offset, key, value] = [4, 8, 12].map(|at| read_u32(element, at) as usize);
         let start = offset.saturating_add(HEADER_BYTES + number * HEADER_BYTES);
         let end = start.saturating_add(key).saturating_add(value);
         let key_value = node.get(start..end).filter(|_| start == used);
-        let key_value = key_value.ok_or(corrupt_page(page, "an element lies outside of its place"))?;
+        let key_value = key_value.ok_or(corrupt_page(page, "an element has an invalid offset or length"))?;
         let (key, value) = key_value.split_at(key);
         used = end;
         visit(Entry {
@@ -243,7 +245,7 @@ fn visit_leaf(page: u64, node: &[u8], visit: &mut EntryVisitor<'_>) -> Result<()
             value,
         })?;
     }
-    // bbolt writes each node into zeros.
+    // bbolt writes nodes into zeroed pages, so the remainder must be zero.
     if node.iter().skip(used).any(|byte| *byte != 0) {
         return Err(corrupt_page(page, "it has bytes that belong to no element"));
     }
@@ -254,7 +256,7 @@ fn corrupt_page(page: u64, reason: &'static str) -> ReadError {
     ReadError::Page { page, reason }
 }
 
-/// Zeros where the bytes end too early: no sound node has them in its head.
+/// Reads a fixed-size field. Returns zeros if the input is too short, which no valid node header has.
 fn read_field<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
     let chunk = bytes.get(offset..).and_then(<[u8]>::first_chunk);
     chunk.copied().unwrap_or([0; N])

@@ -1,4 +1,4 @@
-//! Writes a file from front to back out of sorted keys, and holds one node for each level of a tree meanwhile.
+//! Writes a bbolt file sequentially from sorted keys, buffering only one node per tree level.
 
 use std::io::{self, Write};
 
@@ -6,10 +6,10 @@ use super::{BRANCH, FREE_LIST, HEADER_BYTES, IS_BUCKET, LEAF, MAGIC, META, VERSI
 
 const PAGE_BYTES: usize = 4096;
 
-/// The empty list of free pages follows the two metas, and the trees follow it.
+/// The empty freelist page follows the two meta pages and precedes the trees.
 const FREE_LIST_PAGE: u64 = 2;
 
-/// What the metas say. They come first in the file, so it has to be laid out once before it is written.
+/// The values stored in the meta pages. These come first in the file, so a dry run must compute them before writing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Layout {
     root: u64,
@@ -26,7 +26,7 @@ impl Layout {
 #[derive(Debug)]
 struct Element {
     key: Vec<u8>,
-    /// In a branch: the number of the child's page.
+    /// In a branch: the child's page id.
     value: Vec<u8>,
 }
 
@@ -50,19 +50,19 @@ impl Element {
     }
 }
 
-/// A file in the making.
+/// Writes a bbolt file.
 #[derive(Debug)]
 pub(crate) struct Writer<W> {
     out: W,
-    /// The number of the next page.
+    /// The id of the next page to write.
     next_page: u64,
-    /// The open nodes of the tree that is being written, its leaf first.
+    /// The unwritten node at each level of the current tree, leaf first.
     levels: Vec<Node>,
     buckets: Vec<Element>,
 }
 
 impl<W: Write> Writer<W> {
-    /// Begins a file. `layout` is what [`Writer::finish`] gave for the same contents.
+    /// Starts a file. `layout` is the result of [`Writer::finish`] for the same contents.
     pub(crate) fn new(mut out: W, layout: Layout) -> io::Result<Self> {
         for page in 0..FREE_LIST_PAGE {
             out.write_all(&padded(meta(page, layout)))?;
@@ -76,7 +76,7 @@ impl<W: Write> Writer<W> {
         })
     }
 
-    /// Writes a bucket. Its keys are not empty, and each is greater than the one before.
+    /// Writes a bucket. Keys must be non-empty and strictly increasing.
     pub(crate) fn write_bucket(
         &mut self,
         name: &str,
@@ -91,7 +91,7 @@ impl<W: Write> Writer<W> {
         Ok(())
     }
 
-    /// Ends the file with the tree of its buckets.
+    /// Completes the file by writing the root tree, which lists the buckets.
     pub(crate) fn finish(mut self) -> io::Result<Layout> {
         let mut buckets = std::mem::take(&mut self.buckets);
         buckets.sort_by(|a, b| a.key.cmp(&b.key));
@@ -102,7 +102,7 @@ impl<W: Write> Writer<W> {
         })
     }
 
-    /// Writes a tree, and gives the page of its root.
+    /// Writes a tree and returns its root page id.
     fn write_tree(&mut self, elements: impl Iterator<Item = Element>, flags: u32) -> io::Result<u64> {
         self.levels = vec![Node::default()];
         for element in elements {
@@ -121,7 +121,8 @@ impl<W: Write> Writer<W> {
     }
 
     fn add(&mut self, level: usize, element: Element, flags: u32) -> io::Result<()> {
-        // bbolt panics when it rebalances below a branch with one child: the next branch begins with two.
+        // bbolt panics when rebalancing under a branch with one child, so hold one element back to start the
+        // next branch with two.
         let (min_elements, held_back) = if level == 0 { (1, 0) } else { (3, 1) };
         let node = &mut self.levels[level];
         if node.elements.len() >= min_elements && HEADER_BYTES + node.bytes + element.bytes() > PAGE_BYTES {
@@ -136,7 +137,7 @@ impl<W: Write> Writer<W> {
         Ok(())
     }
 
-    /// Enters a node that was written into the level above it.
+    /// Adds a written node to its parent level.
     fn add_to_parent(&mut self, level: usize, (key, page): (Vec<u8>, u64), flags: u32) -> io::Result<()> {
         if level == self.levels.len() {
             self.levels.push(Node::default());
@@ -145,7 +146,7 @@ impl<W: Write> Writer<W> {
         self.add(level, Element { key, value }, flags)
     }
 
-    /// Writes a node, and gives its first key and its page.
+    /// Writes a node and returns its first key and page id.
     fn write_node(&mut self, level: usize, elements: Vec<Element>, flags: u32) -> io::Result<(Vec<u8>, u64)> {
         let mut table = Vec::with_capacity(elements.len() * HEADER_BYTES);
         let mut data = Vec::with_capacity(PAGE_BYTES);
@@ -187,7 +188,7 @@ fn page_header(page: u64, kind: u16, count: u16, overflow: u32) -> Vec<u8> {
     header
 }
 
-/// The number of its page is also that of its transaction, as bbolt has it in a new file.
+/// Encodes a meta page. Its transaction id equals its page id, as in a new bbolt file.
 fn meta(page: u64, layout: Layout) -> Vec<u8> {
     let mut meta = page_header(page, META, 0, 0);
     let page_bytes = to_u32(PAGE_BYTES).unwrap_or_default();

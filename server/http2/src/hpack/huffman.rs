@@ -1,6 +1,6 @@
-//! HPACK's Huffman code. It is canonical: codes count up by length and then by byte, so their lengths say everything.
+//! HPACK's Huffman code. It is canonical (ordered by length, then by symbol), so the code lengths fully define it.
 
-/// The bits of each byte's code (RFC 7541, appendix B).
+/// The code length in bits for each byte value (RFC 7541, appendix B).
 #[rustfmt::skip]
 const CODE_LENGTHS: [u8; 256] = [
     13, 23, 28, 28, 28, 28, 28, 28, 28, 24, 30, 28, 28, 30, 28, 28,
@@ -23,16 +23,16 @@ const CODE_LENGTHS: [u8; 256] = [
 const MIN_CODE_BITS: u8 = 5;
 const MAX_CODE_BITS: u8 = 30;
 
-/// The codes of one length.
+/// The range of Huffman codes that have the same length.
 #[derive(Clone, Copy)]
 struct CodeRange {
-    /// The code behind the last of them.
+    /// One past the last code of this length.
     end: u64,
     /// How many codes are this long or shorter.
     cumulative_count: usize,
 }
 
-/// The rows by their length, and the bytes in the order of their codes.
+/// The code ranges indexed by length, and the symbols in code order.
 static DECODE_TABLE: ([CodeRange; MAX_CODE_BITS as usize + 1], [u8; 256]) = {
     let (mut rows, mut bytes) = (
         [CodeRange {
@@ -64,10 +64,10 @@ static DECODE_TABLE: ([CodeRange; MAX_CODE_BITS as usize + 1], [u8; 256]) = {
     (rows, bytes)
 };
 
-/// Adds the text. None if the code holds the symbol EOS, or if its padding is not at most seven ones.
+/// Decodes and appends to `text`. `None` if the input contains EOS, or its padding is anything but up to seven 1 bits.
 pub(super) fn decode(encoded: &[u8], text: &mut Vec<u8>) -> Option<()> {
     let (rows, bytes) = &DECODE_TABLE;
-    // The bits that are not read yet stand at the top.
+    // Unread bits are kept left-aligned in `bits`.
     let (mut bits, mut count, mut encoded) = (0_u64, 0_u8, encoded.iter());
     loop {
         while count <= 56

@@ -1,11 +1,11 @@
-//! The fields that a client may name by a number.
+//! HPACK's static and dynamic tables.
 
 use std::collections::VecDeque;
 
-/// The room of a dynamic table unless its decoder offers more, which this one does not.
+/// The default dynamic table size, which is also this decoder's maximum.
 pub(crate) const TABLE_BYTES: usize = 4_096;
 
-/// RFC 7541, appendix A.
+/// The static table (RFC 7541, appendix A).
 const STATIC: [(&str, &str); 61] = [
     (":authority", ""),
     (":method", "GET"),
@@ -70,14 +70,14 @@ const STATIC: [(&str, &str); 61] = [
     ("www-authenticate", ""),
 ];
 
-/// What a field counts, in a table and in a head (RFC 7541, 4.1).
+/// A field's size, as counted in a table or header list (RFC 7541, 4.1).
 pub(crate) fn field_size(name: &[u8], value: &[u8]) -> usize {
     name.len() + value.len() + 32
 }
 
 #[derive(Debug)]
 pub(super) struct Table {
-    /// The newest first.
+    /// Dynamic table entries, newest first.
     dynamic: VecDeque<(Vec<u8>, Vec<u8>)>,
     used: usize,
     capacity: usize,
@@ -94,7 +94,7 @@ impl Default for Table {
 }
 
 impl Table {
-    /// A name and a value. Numbers begin at 1.
+    /// Looks up a name and value by 1-based index.
     pub(super) fn get(&self, index: usize) -> Option<(&[u8], &[u8])> {
         let offset = index.checked_sub(1)?;
         match STATIC.get(offset) {
@@ -106,14 +106,14 @@ impl Table {
         }
     }
 
-    /// A field that is larger than the table empties it.
+    /// Inserts a field. A field larger than the table empties it.
     pub(super) fn add(&mut self, name: Vec<u8>, value: Vec<u8>) {
         self.used += field_size(&name, &value);
         self.dynamic.push_front((name, value));
         self.evict();
     }
 
-    /// None if that is more than was offered.
+    /// Applies a dynamic table size update. `None` if it exceeds the advertised maximum.
     pub(super) fn resize(&mut self, capacity: usize) -> Option<()> {
         self.capacity = (capacity <= TABLE_BYTES).then_some(capacity)?;
         self.evict();

@@ -1,4 +1,4 @@
-//! Calls by h2's client, which checks the server's frames and windows.
+//! Tests using the `h2` client, which validates the server's frames and flow control.
 
 use crate::service::{CHUNK_BYTES, FAILURE_BYTES, Server, settle, within_timeout};
 use bytes::Bytes;
@@ -27,13 +27,13 @@ fn grpc_request(path: &str) -> Head {
 async fn start_call(client: &SendRequest<Bytes>, builder: Head) -> (ResponseFuture, SendStream<Bytes>) {
     let mut client = within_timeout(client.clone().ready())
         .await
-        .expect("room for a call");
+        .expect("capacity for a call");
     client
-        .send_request(builder.body(()).expect("a head"), false)
+        .send_request(builder.body(()).expect("a valid request"), false)
         .expect("a call")
 }
 
-/// The bytes of an answer, and the fields that have its status.
+/// Reads a response, and returns its body and the header fields that carry its status.
 async fn read(response: ResponseFuture) -> Result<(Vec<u8>, HeaderMap), h2::Error> {
     let ((head, mut body), mut bytes) = (within_timeout(response).await?.into_parts(), Vec::new());
     assert_eq!(head.headers["content-type"], "application/grpc");
@@ -58,7 +58,7 @@ async fn assert_echoes(client: &SendRequest<Bytes>, length: usize) {
     let sent: Vec<u8> = (0..length).map(|at| (at % 251).to_le_bytes()[0]).collect();
     let (bytes, status) = call(client, grpc_request("/echo"), &sent)
         .await
-        .expect("an answer");
+        .expect("a response");
     assert!(
         bytes == sent && status["grpc-status"] == "0",
         "{length} bytes: {status:?}"
@@ -87,10 +87,10 @@ async fn concurrent_calls_work_with_any_window_socket_and_table_size() {
 #[tokio::test(start_paused = true)]
 async fn calls_beyond_the_task_budget_all_complete() {
     let (_server, client) = connect_default().await;
-    // h2 takes thousands of shorter frames that it has not read yet for an attack.
+    // `h2` treats thousands of smaller unread frames as an attack.
     let sent = [7; 256];
     for response in join_all((0..3_000).map(|_| call(&client, grpc_request("/busy"), &sent))).await {
-        assert_eq!(response.expect("an answer").0, sent);
+        assert_eq!(response.expect("a response").0, sent);
     }
 }
 
@@ -108,7 +108,7 @@ async fn arbitrary_metadata_survives_dynamic_table_evictions() {
             .map(|_| allowed[random.usize(..allowed.len())])
             .collect();
         let request = grpc_request("/metadata").header(format!("name-{}", round % 3), &value[..]);
-        assert_eq!(call(&client, request, b"").await.expect("an answer").0, value);
+        assert_eq!(call(&client, request, b"").await.expect("a response").0, value);
     }
 }
 
@@ -117,7 +117,7 @@ async fn error_status_is_sent_in_headers_or_trailers() {
     let mut builder = Builder::new();
     let (_server, client) = connect(builder.max_header_list_size(1 << 20), 1 << 16).await;
     for (path, expected) in [("/fail", ""), ("/late", "a"), ("/fail", "")] {
-        let (bytes, status) = call(&client, grpc_request(path), b"").await.expect("an answer");
+        let (bytes, status) = call(&client, grpc_request(path), b"").await.expect("a response");
         assert_eq!(
             (&bytes[..], status["grpc-message"].len()),
             (expected.as_bytes(), FAILURE_BYTES)
@@ -137,7 +137,7 @@ async fn invalid_request_is_rejected_without_closing_the_connection() {
     );
     let (response, _request) =
         start_call(&client, grpc_request("/echo").header("token", "t".repeat(20_000))).await;
-    let status = read(response).await.expect("an answer").1;
+    let status = read(response).await.expect("a response").1;
     assert_eq!(status["grpc-message"], "the metadata has more than 16 KiB");
     assert_echoes(&client, 1).await;
 }
@@ -163,7 +163,7 @@ async fn stalled_calls_do_not_block_other_calls() {
             );
         }
         assert_echoes(&client, 2 << 20).await;
-        // Their bytes come back to the connection's window, or the next rounds would hang.
+        // Cancelling must return the calls' bytes to the connection window, or later rounds would hang.
         not_reading.1.send_reset(Reason::CANCEL);
         drop((unread, not_reading));
         settle().await;
@@ -178,12 +178,14 @@ async fn endless_responses_do_not_starve_a_short_call() {
     for _ in 0..3 {
         let (response, _) = start_call(&client, grpc_request("/endless")).await;
         tokio::spawn(async move {
-            let mut body = response.await.expect("an answer").into_body();
+            let mut body = response.await.expect("a response").into_body();
             for _ in 0..5_000 {
                 let data = body.data().await.expect("no end").expect("data");
-                body.flow_control().release_capacity(data.len()).expect("room");
+                body.flow_control()
+                    .release_capacity(data.len())
+                    .expect("released capacity");
             }
-            unreachable!("the short call has had no turn");
+            unreachable!("the short call was starved");
         });
     }
     assert_echoes(&client, 100_000).await;
@@ -205,9 +207,9 @@ async fn graceful_shutdown_finishes_open_calls_and_rejects_new_ones() {
     );
     assert!(!server.task.is_finished());
     request.send_data("last".into(), true).expect("a request");
-    assert_eq!(read(response).await.expect("an answer").0, b"last");
+    assert_eq!(read(response).await.expect("a response").0, b"last");
     within_timeout(server.task)
         .await
         .expect("no panic")
-        .expect("a good end");
+        .expect("a clean shutdown");
 }

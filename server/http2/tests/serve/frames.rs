@@ -29,7 +29,7 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     .concat()
 }
 
-/// With the authority that etcd's Go client 3.4 sends, which is none.
+/// A request header block with the invalid `:authority` that etcd's Go client 3.4 sends.
 fn header_block(path: &str) -> Vec<u8> {
     let start = [0x83, 0x86, 0x04, path.len().to_le_bytes()[0]];
     [
@@ -53,7 +53,7 @@ async fn connect(socket_bytes: usize) -> (Server, DuplexStream) {
     (server, socket)
 }
 
-/// The type, stream and payload of each frame until the server is silent.
+/// Reads frames until the server goes quiet, and returns each one's type, stream id and payload.
 async fn read_frames(socket: &mut DuplexStream) -> Vec<(u8, u32, Vec<u8>)> {
     let mut bytes = Vec::new();
     drop(tokio::time::timeout(Duration::from_secs(1), socket.read_to_end(&mut bytes)).await);
@@ -67,7 +67,7 @@ async fn read_frames(socket: &mut DuplexStream) -> Vec<(u8, u32, Vec<u8>)> {
     frames
 }
 
-/// The payloads of one type.
+/// Reads frames and returns the payloads of those with the given type.
 async fn read_payloads(socket: &mut DuplexStream, kind: u8) -> Vec<Vec<u8>> {
     let frames = read_frames(socket).await.into_iter();
     frames
@@ -76,7 +76,7 @@ async fn read_payloads(socket: &mut DuplexStream, kind: u8) -> Vec<Vec<u8>> {
         .collect()
 }
 
-/// A call with all the trimmings that the protocol allows.
+/// A call that uses the optional protocol features: padding, priority, CONTINUATION, extensions and trailers.
 fn call_with_optional_features() -> Vec<u8> {
     let fields = header_block("/echo");
     let (first, second) = fields.split_at(5);
@@ -101,13 +101,13 @@ async fn padding_priority_and_trailers_are_parsed_at_any_chunk_size() {
     for size in 1..=bytes.len() {
         let (server, mut socket) = Server::start(1 << 16);
         for chunk in bytes.chunks(size) {
-            socket.write_all(chunk).await.expect("a piece");
+            socket.write_all(chunk).await.expect("a write");
             settle().await;
         }
         assert_eq!(
             read_payloads(&mut socket, DATA).await.concat(),
             b"one two",
-            "in pieces of {size}"
+            "in chunks of {size}"
         );
         assert_eq!(server.calls(), 0);
     }
@@ -116,7 +116,7 @@ async fn padding_priority_and_trailers_are_parsed_at_any_chunk_size() {
 #[tokio::test(start_paused = true)]
 async fn connection_error_sends_goaway_with_its_code() {
     let (protocol, flow_control, frame_size, compression, calm) = (1, 3, 6, 9, 11);
-    // Calls that end by themselves hold the connection's window back.
+    // Pending calls to `/slow` make the server withhold connection WINDOW_UPDATEs.
     let pending = |stream| [call(stream, "/slow"), frame(DATA, 1, stream, &[0; 16_384])].concat();
     let unfinished_headers = frame(HEADERS, 0, 1, b"");
     let cases = [
@@ -146,7 +146,7 @@ async fn connection_error_sends_goaway_with_its_code() {
     ];
     for (number, (bytes, reason)) in cases.into_iter().enumerate() {
         let (server, mut socket) = connect(8 << 20).await;
-        socket.write_all(&bytes).await.expect("room");
+        socket.write_all(&bytes).await.expect("a write");
         assert_eq!(
             read_payloads(&mut socket, GOAWAY).await[0][7],
             reason,
@@ -175,14 +175,14 @@ async fn stream_error_resets_only_that_stream() {
     ];
     for (number, (bytes, reason)) in cases.into_iter().enumerate() {
         let (server, mut socket) = connect(4 << 20).await;
-        socket.write_all(&bytes).await.expect("room");
+        socket.write_all(&bytes).await.expect("a write");
         assert_eq!(
             read_payloads(&mut socket, RST_STREAM).await,
             [[0, 0, 0, reason]],
             "case {number}"
         );
         let next = [call(3, "/echo"), frame(DATA, 1, 3, b"next")].concat();
-        socket.write_all(&next).await.expect("room");
+        socket.write_all(&next).await.expect("a write");
         assert_eq!(read_payloads(&mut socket, DATA).await, [b"next"], "case {number}");
         assert_eq!(server.calls(), 0);
     }
@@ -198,7 +198,7 @@ async fn calls_beyond_the_limit_are_refused_and_cancelled_ones_do_not_count() {
     socket
         .write_all(&cancelled.chain(kept).collect::<Vec<_>>().concat())
         .await
-        .expect("room");
+        .expect("a write");
     assert_eq!(read_payloads(&mut socket, RST_STREAM).await, [[0, 0, 0, 7]; 2]);
     assert_eq!(server.calls(), 10_000);
 }
@@ -226,7 +226,7 @@ async fn new_initial_window_applies_to_open_streams() {
         (granted(30), 20),
     ];
     for (bytes, expected) in steps {
-        socket.write_all(&bytes).await.expect("room");
+        socket.write_all(&bytes).await.expect("a write");
         assert_eq!(read_payloads(&mut socket, DATA).await.concat().len(), expected);
     }
 }
@@ -252,8 +252,8 @@ async fn corrupt_input_does_not_panic() {
             bytes[random.usize(..valid.len())] = [0, 1, 0x7f, 0xff, random.u8(..)][random.usize(..5)];
         }
         let (server, mut socket) = connect(1 << 20).await;
-        socket.write_all(&bytes).await.expect("room");
-        socket.shutdown().await.expect("an end");
+        socket.write_all(&bytes).await.expect("a write");
+        socket.shutdown().await.expect("a shutdown");
         broken += u64::from(within_timeout(server.task).await.expect("no panic").is_err());
     }
     assert!(broken > rounds / 4 && broken < rounds, "{broken} of {rounds}");
@@ -274,7 +274,7 @@ async fn a_call_is_dropped_at_its_deadline() {
     socket
         .write_all(&[with_timeout(1, "/deaf"), with_timeout(3, "/echo")].concat())
         .await
-        .expect("room");
+        .expect("a write");
     read_frames(&mut socket).await;
     assert_eq!(server.calls(), 2);
     let ends = read_payloads(&mut socket, HEADERS).await;
@@ -287,7 +287,7 @@ async fn a_call_is_dropped_at_its_deadline() {
     assert_eq!(server.calls(), 0);
 }
 
-/// Payloads are mutated inside of whole frames, so that most inputs get past the framing.
+/// Mutates payloads inside well-formed frames, so that most inputs get past the framing layer.
 #[tokio::test(start_paused = true)]
 async fn fuzz_connection_sends_goaway_or_keeps_serving() {
     let dictionary: &[&[u8]] = &[
@@ -321,8 +321,8 @@ async fn fuzz_connection_sends_goaway_or_keeps_serving() {
         socket
             .write_all(&[&input[..], &frame(PING, 0, 0, b"the last")].concat())
             .await
-            .expect("room");
-        socket.shutdown().await.expect("an end");
+            .expect("a write");
+        socket.shutdown().await.expect("a shutdown");
         let is_valid = within_timeout(server.task).await.expect("no panic").is_ok();
         let frames = read_frames(&mut socket).await;
         assert!(frames.iter().any(|(kind, _, payload)| if is_valid {

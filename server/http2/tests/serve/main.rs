@@ -1,4 +1,4 @@
-//! The server beside h2's client, and beside a client that sends frames as it likes.
+//! Tests the server against the `h2` client and against a raw-frame client.
 
 mod calls;
 mod frames;

@@ -1,4 +1,4 @@
-//! A service with one method for each shape of answer, on a connection in memory.
+//! A test service with one method per response pattern, served over an in-memory connection.
 
 use berth_grpc::{Code, Status};
 use berth_http2::{Connection, Error, RequestBody, Service};
@@ -15,10 +15,10 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 pub(crate) const CHUNK_BYTES: usize = 10_000;
-/// Of the message with which `/fail` fails: more than two frames hold.
+/// The size of the error message from `/fail`, which needs more than two frames.
 pub(crate) const FAILURE_BYTES: usize = 40_000;
 
-/// Each call holds a clone until it is dropped.
+/// The test service. Each call holds a clone until it is dropped, so live calls can be counted.
 #[derive(Clone, Default)]
 struct TestService {
     chunks: Arc<AtomicUsize>,
@@ -68,7 +68,7 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Also gives the client's end of a socket that holds so many bytes.
+    /// Starts a server, and also returns the client end of a socket that buffers `socket_bytes`.
     pub(crate) fn start(socket_bytes: usize) -> (Server, DuplexStream) {
         let (client, socket) = tokio::io::duplex(socket_bytes);
         let (service, shut_down) = (TestService::default(), Arc::new(Notify::new()));
@@ -90,23 +90,23 @@ impl Server {
         (server, client)
     }
 
-    /// The calls that have begun and are not dropped, while the connection is open.
+    /// The number of live calls. Valid only while the connection is open.
     pub(crate) fn calls(&self) -> usize {
         Arc::strong_count(&self.service.chunks) - 2
     }
 
-    /// The pieces that all answers were asked for.
+    /// The total number of chunks pulled from all response streams.
     pub(crate) fn chunks(&self) -> usize {
         self.service.chunks.load(Ordering::Relaxed)
     }
 }
 
-/// Waits until no task can go on: a paused clock moves only then.
+/// Waits until all tasks are idle; Tokio's paused clock advances only then.
 pub(crate) async fn settle() {
     tokio::time::sleep(Duration::from_secs(1)).await;
 }
 
-/// Fails instead of hanging.
+/// Awaits a future with a timeout, so that the test fails instead of hanging.
 pub(crate) async fn within_timeout<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(Duration::from_secs(60), future)
         .await

@@ -1,4 +1,4 @@
-//! What the watches of one span share: a change is queued once, however many they are.
+//! A feed is the queue shared by all watches of one span, so that each change is queued only once.
 
 use super::WatchCursor;
 use super::idle::IdleWatches;
@@ -6,10 +6,10 @@ use crate::history::Change;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// Changes that wait for the watches of a span. With more, the slowest watches fall behind.
+/// Maximum changes queued per span. Beyond that, the slowest watches fall back to scanning the history.
 const MAX_QUEUED: usize = 1_000;
 
-/// What a watch asks for when it takes changes.
+/// The parameters of a watch's request for a batch of changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct BatchRequest {
     pub(super) from: i64,
@@ -18,28 +18,29 @@ pub(super) struct BatchRequest {
     pub(super) max_bytes: u64,
 }
 
-/// Whole revisions, their bytes, and the first revision that was left.
+/// The changes of whole revisions, their size in bytes, and the first revision not included.
 pub(super) type ChangeBatch = (Arc<[Change]>, u64, Option<i64>);
 
 #[derive(Debug, Default)]
 pub(super) struct Feed {
-    /// How many are open.
+    /// The number of open watches on this span.
     pub(super) watches: usize,
-    /// The slots of those that have nothing to take.
+    /// The slots of watches with no pending changes.
     pub(super) idle: IdleWatches,
-    /// How many watches got the last change, those of other spans included.
+    /// The number of watches that received the last change, including watches of other spans.
     pub(super) fanout: usize,
-    /// How many watches read the queue, by the first revision that they have not had.
+    /// The number of watches reading the queue, by the next revision they need.
     readers: BTreeMap<i64, usize>,
     queue: VecDeque<Change>,
-    /// The revision of the last readers that fell behind.
+    /// The latest revision whose readers were dropped from the queue.
     dropped: i64,
-    /// The last answer, which the next watch mostly wants too.
+    /// The last batch, cached because the next watch usually requests the same one.
     cached_batch: Option<(BatchRequest, ChangeBatch)>,
 }
 
 impl Feed {
-    /// A watch goes on at this revision: in the queue, unless that has dropped a part of it.
+    /// Registers a reader starting at `from`. If the queue has dropped part of that revision, the watch must
+    /// scan the history instead.
     pub(super) fn join(&mut self, from: i64) -> WatchCursor {
         if from <= self.dropped {
             return WatchCursor::Behind(from);
@@ -48,7 +49,7 @@ impl Feed {
         WatchCursor::Queued(from)
     }
 
-    /// A watch that joined at this revision needs the queue no more.
+    /// Unregisters a reader that joined at this revision.
     pub(super) fn leave(&mut self, from: i64) {
         let Some(count) = self.readers.get_mut(&from) else {
             return;
@@ -85,7 +86,7 @@ impl Feed {
             .sum()
     }
 
-    /// The readers that still need this revision fall behind.
+    /// Drops the readers that still need this revision; they become lagging watches.
     pub(super) fn drop_through(&mut self, revision: i64) {
         self.dropped = self.dropped.max(revision);
         self.readers = self.readers.split_off(&(revision + 1));
@@ -93,18 +94,18 @@ impl Feed {
         self.trim();
     }
 
-    /// Changes are missing, so all readers fall behind.
+    /// Drops all readers, because the queue has a gap.
     pub(super) fn drop_all_readers(&mut self) {
         self.readers.clear();
         self.trim();
     }
 
-    /// The queue from a revision on.
+    /// The queued changes at or after a revision.
     pub(super) fn since(&self, from: i64) -> impl ExactSizeIterator<Item = &Change> {
         self.queue.range(self.position(from)..)
     }
 
-    /// What an order gets of the queue. `fill` is not called if the last order was the same.
+    /// The batch for a request. Skips `fill` if the request equals the previous one.
     pub(super) fn batch(
         &mut self,
         request: BatchRequest,
@@ -123,7 +124,7 @@ impl Feed {
             .partition_point(|change| change.version.mod_revision() < revision)
     }
 
-    /// Drops what no reader needs.
+    /// Drops queued changes that no reader needs.
     fn trim(&mut self) {
         match self.readers.first_key_value() {
             Some((first, _)) => drop(self.queue.drain(..self.position(*first))),

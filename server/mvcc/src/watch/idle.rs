@@ -1,10 +1,10 @@
-//! The watches of a span that have nothing to take. A change visits only those that want it.
+//! The idle watches of a span, indexed so that a change visits only those it matches.
 
 use super::WatchSpec;
 use crate::version::Version;
 use std::collections::BTreeSet;
 
-/// `no_puts` and `no_deletes`, the first revision, and the slot.
+/// The `no_puts` and `no_deletes` filters, the start revision, and the watch slot.
 type Entry = ([bool; 2], i64, usize);
 
 const UNFILTERED: [bool; 2] = [false; 2];
@@ -32,7 +32,7 @@ impl IdleWatches {
             .collect()
     }
 
-    /// Takes those that want this version.
+    /// Removes and returns the watches that match this version.
     pub(super) fn take_matching(&mut self, version: &Version) -> Vec<usize> {
         let matching_range = |filters| (filters, i64::MIN, 0)..=(filters, version.mod_revision(), usize::MAX);
         if self

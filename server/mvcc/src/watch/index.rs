@@ -1,4 +1,4 @@
-//! Which feeds a key concerns: single keys and prefixes by look-up, other ranges by a scan.
+//! Finds the feeds that match a key: single keys and prefixes by lookup, other ranges by a linear scan.
 
 use super::WatchSpec;
 use crate::span::Span;
@@ -6,17 +6,17 @@ use berth_etcd3::Bytes;
 use berth_etcd3::kv::prefix_end;
 use std::collections::BTreeMap;
 
-/// The number of the feed of each span.
+/// Maps each watched span to its feed id.
 #[derive(Debug, Default)]
 pub(super) struct FeedIndex {
     keys: BTreeMap<Bytes, usize>,
-    /// By their length: a key is looked up once for each length that there is.
+    /// Prefixes grouped by length: a key needs one lookup per distinct length.
     prefixes: BTreeMap<usize, BTreeMap<Bytes, usize>>,
     ranges: BTreeMap<(Bytes, Bytes), usize>,
 }
 
 impl FeedIndex {
-    /// The feed of a span; `new` makes one if it has none.
+    /// Returns a span's feed id, calling `new` to create the feed if needed.
     pub(super) fn add(
         &mut self,
         WatchSpec { key, end, .. }: &WatchSpec,
@@ -32,12 +32,12 @@ impl FeedIndex {
         }
     }
 
-    /// The work of [`FeedIndex::find`].
+    /// The cost of one [`FeedIndex::find`] call.
     pub(super) fn steps(&self) -> usize {
         self.ranges.len() + self.prefixes.len()
     }
 
-    /// How many spans are found by a scan.
+    /// The number of spans that require a linear scan.
     pub(super) fn range_count(&self) -> usize {
         self.ranges.len()
     }

@@ -1,5 +1,5 @@
-//! Which keys changed in each block of the history. Watches that resume from old revisions share it, and skip the blocks that have
-//! nothing for them.
+//! An index of the keys changed in each block of the history. Watches resuming from old revisions share it to
+//! skip irrelevant blocks.
 
 use super::MAX_SCANNED;
 use crate::key::SharedKey;
@@ -8,23 +8,24 @@ use crate::span::Span;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-/// Blocks that one call skips. The event loop may be waiting meanwhile.
+/// Maximum blocks skipped per call, since the event loop may be waiting.
 const MAX_SKIPPED_BLOCKS: usize = 64;
 
-/// Whole revisions.
+/// A block of consecutive whole revisions.
 #[derive(Debug)]
 struct Block {
     first: i64,
-    /// Sorted.
+    /// The keys changed in the block, sorted.
     keys: Box<[SharedKey]>,
 }
 
-/// The blocks that a watch has read so far, by the revision behind each.
+/// The blocks built so far, by their exclusive end revision.
 #[derive(Debug, Default)]
 pub(super) struct HistorySummary(BTreeMap<i64, Block>);
 
 impl HistorySummary {
-    /// A revision before which nothing in the span has changed since `from`. `Break`: that was enough work for one call.
+    /// Skips ahead from `from` over revisions that change nothing in the span. `Break` means that the
+    /// per-call work limit was reached.
     pub(super) fn skip(
         &mut self,
         keyspace: &Keyspace,
@@ -58,13 +59,14 @@ impl HistorySummary {
         ControlFlow::Break(from)
     }
 
-    /// Drops the blocks of which a compaction has taken a part.
+    /// Drops blocks that are wholly or partly compacted.
     pub(super) fn compact(&mut self, revision: i64) {
         self.0.retain(|_, block| block.first >= revision);
     }
 }
 
-/// The block that begins at a revision, and ends at `until` at the latest. None if the history ends first.
+/// Builds the block that starts at `first` and ends no later than `until`. `None` if too little history
+/// remains for a full block.
 fn build(keyspace: &Keyspace, first: i64, until: i64) -> Option<(i64, Block)> {
     let last = keyspace
         .history

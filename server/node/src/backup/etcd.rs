@@ -1,4 +1,4 @@
-//! Between the state and etcd's snapshots, which hold all of v3 and the users, and nothing of v2.
+//! Converts between the store and etcd snapshots, which contain all v3 data and users but no v2 data.
 
 use berth_bolt::{History, Import, Lease, ReadError, Tables, UserOptions};
 use berth_etcd3::kv::KeyValue;
@@ -7,26 +7,26 @@ use berth_store::{Auth, GUEST, NO_PASSWORD, ROOT, Store, UserChange, View};
 use std::collections::BTreeMap;
 use std::io::{Read, Seek};
 
-/// Why no state can be made of a snapshot of etcd.
+/// Why an etcd snapshot cannot be imported.
 #[derive(Debug, thiserror::Error)]
 pub enum EtcdSnapshotError {
     /// The file is damaged.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// Its revisions or leases cannot be.
+    /// The snapshot's revisions or leases are invalid.
     #[error(transparent)]
     Keys(#[from] berth_mvcc::InvalidKeyspace),
-    /// A user or a role is beyond a limit of Berth, or contradicts the others.
-    #[error("cannot take over {subject}: {}", error.text())]
+    /// A user or role exceeds a Berth limit or conflicts with another.
+    #[error("cannot import {subject}: {}", error.text())]
     Users {
-        /// Which one.
+        /// The user or role that failed.
         subject: String,
-        /// What a client would be told.
+        /// The error that a client would receive.
         error: berth_etcd3::Error,
     },
 }
 
-/// The keys of a state as etcd would store them.
+/// Presents a keyspace in the form that etcd stores it.
 pub(crate) struct EtcdHistory<'a>(pub(crate) &'a Keyspace);
 
 impl EtcdHistory<'_> {
@@ -57,7 +57,7 @@ impl History for EtcdHistory<'_> {
     }
 }
 
-/// All but the keys of a state, as etcd would store it.
+/// Everything in the store except the keys, in etcd's format.
 pub(crate) fn tables(view: &View) -> Tables {
     let auth = view.auth();
     let leases = view.v3().leases();
@@ -89,7 +89,7 @@ fn users(auth: &Auth) -> Vec<berth_bolt::User> {
     auth.effective_users().map(user).collect()
 }
 
-/// The state in a snapshot of etcd, and the SHA-256 of that. Blocks.
+/// Reads an etcd snapshot into a store, and also returns the snapshot's SHA-256. Blocking.
 pub(super) fn read(
     file: impl Read + Seek,
     skip_hash_check: bool,
@@ -143,14 +143,14 @@ fn import_users(store: &mut Store, tables: &Tables) -> Result<(), EtcdSnapshotEr
         let hash = if no_password { NO_PASSWORD } else { &user.password };
         let (name, hash) = (user.name.clone(), hash.to_owned());
         apply("user", &user.name, UserChange::AddUser { name, hash })?;
-        // A role that is not there permits nothing in etcd.
+        // Skip roles that do not exist; in etcd they grant nothing.
         for role in user.roles.iter().filter(|role| *role == ROOT || is_role(role)) {
             let (name, role) = (user.name.clone(), role.clone());
             apply("user", &user.name, UserChange::GrantRole { user: name, role })?;
         }
     }
     if tables.is_auth_enabled {
-        // Without a role of that name, the switch would make one that opens v2 to everybody.
+        // Without an existing guest role, enabling auth would create one that gives everyone access to v2.
         if !is_role(GUEST) {
             apply("role", GUEST, UserChange::AddRole(GUEST.to_owned()))?;
         }

@@ -1,4 +1,4 @@
-//! What a backup says about hosts and their containers is out of date when it is restored.
+//! Invalidates a backup's records of hosts and containers, which are stale by the time it is restored.
 
 use std::collections::BTreeMap;
 
@@ -8,12 +8,13 @@ use berth_wire::transaction::Write;
 
 use super::restore::RestoreOptions;
 
-/// The keys on which the registrations of containers hang.
+/// The directory of the leases that container registrations are attached to.
 const ENGINE_LEASES: &str = "/_berth/leases";
 
-/// Ends the leases of engines, and applies [`RestoreOptions::cluster_writes`].
+/// Deletes the engines' leases, and applies [`RestoreOptions::cluster_writes`].
 ///
-/// An engine then registers its containers again; it would otherwise renew the keys of those that were removed after the backup.
+/// Each engine then re-registers its containers. Otherwise it would keep renewing registrations of containers
+/// removed after the backup.
 pub(super) fn invalidate(store: &mut Store, options: &RestoreOptions) {
     let mut keys = BTreeMap::new();
     if let Ok(directory) = Key::parse(DIRECTORY)

@@ -1,4 +1,4 @@
-//! From a backup, or a snapshot of etcd, to the data directory of a member of a new cluster.
+//! Restores a backup or an etcd snapshot into the data directory of a new cluster's member.
 
 use crate::backup::etcd::{self, EtcdSnapshotError};
 use crate::backup::{BackupError, BackupHeader, BackupVerifier, outdated, secrets};
@@ -17,30 +17,30 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-/// What is read of a backup at a time.
+/// The read buffer size.
 const READ_BYTES: usize = 256 << 10;
 
-/// What a member is restored to.
+/// Options for restoring a member.
 #[derive(Clone, Debug)]
 pub struct RestoreOptions {
-    /// Where its data goes; the directory must not be there yet, or be empty.
+    /// The target data directory, which must be missing or empty.
     pub data_dir: PathBuf,
-    /// Its name.
+    /// The member's name.
     pub name: String,
-    /// All members that are restored from this backup; `None`: this one alone.
+    /// All members being restored from this backup; `None` for a single-member cluster.
     pub initial_cluster: Option<InitialCluster>,
-    /// A database of etcd may lack the checksum at its end.
+    /// Accept an etcd database without a trailing checksum.
     pub skip_hash_check: bool,
-    /// The file with the authority's private keys. Without it, the encrypted records of a cluster are left out.
+    /// The file with the cluster CA's private keys. Without it, the encrypted cluster records are omitted.
     pub ca_keys: Option<PathBuf>,
     /// Given the backup's keys about hosts and their containers, the values to set and the keys or directories to delete.
     pub cluster_writes: fn(&BTreeMap<String, String>) -> Vec<Write>,
 }
 
-/// A member that was restored.
+/// The result of a successful restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestoredMember {
-    /// What the backup says about itself. A snapshot of etcd has only the keys and the revision of v3.
+    /// The backup's header. For an etcd snapshot, only the v3 key count and revision are set.
     pub header: BackupHeader,
     /// The new member's id.
     pub member: u64,
@@ -48,31 +48,31 @@ pub struct RestoredMember {
     pub cluster: u64,
 }
 
-/// Why nothing was restored.
+/// Why a restore failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     /// The file cannot be read.
     #[error("cannot read {}", path.display())]
     File {
-        /// The backup.
+        /// The backup file.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The file is no whole, sound backup.
+    /// The backup is incomplete or invalid.
     #[error("{}", path.display())]
     Backup {
-        /// The backup.
+        /// The backup file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The validation error.
         source: BackupError,
     },
-    /// The file is a database of etcd, but no whole, sound one.
+    /// The file is an incomplete or invalid etcd database.
     #[error("{}", path.display())]
     Etcd {
-        /// The snapshot.
+        /// The snapshot file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The validation error.
         source: EtcdSnapshotError,
     },
     /// The records of the cluster cannot be decrypted.
@@ -82,7 +82,7 @@ pub enum RestoreError {
         path.display()
     )]
     Key {
-        /// The file that was tried.
+        /// The CA key file that was tried.
         path: PathBuf,
     },
     /// The restored store would not know the host that it belongs to.
@@ -91,35 +91,35 @@ pub enum RestoreError {
          and then restore without --initial-cluster"
     )]
     NoHosts,
-    /// Something is there already.
-    #[error("--data-dir {}: it holds something already", path.display())]
+    /// The data directory is not empty.
+    #[error("--data-dir {}: the directory is not empty", path.display())]
     NotEmpty {
-        /// The directory.
+        /// The data directory.
         path: PathBuf,
     },
-    /// What was said about the cluster cannot be.
+    /// The initial cluster configuration is invalid.
     #[error(transparent)]
     Cluster(#[from] BootstrapError),
     /// The data cannot be written.
-    #[error("cannot make the data directory")]
+    #[error("cannot create the data directory")]
     Disk(#[from] DiskError),
-    /// The data cannot get its name.
-    #[error("--data-dir {}: cannot be made", path.display())]
+    /// The data directory cannot be created or renamed into position.
+    #[error("--data-dir {}: cannot be created", path.display())]
     DataDir {
-        /// The directory.
+        /// The data directory.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
 }
 
-/// Makes a data directory of a new cluster from a backup or a snapshot of etcd. It is there whole, or not at all. Blocks.
+/// Atomically creates a new cluster's data directory from a backup or an etcd snapshot. Blocking.
 ///
-/// Who was in the cluster of the backup can never join: the ids of the new one are others, even at the same URLs. All
-/// members that are restored from one backup with the same list and token form one cluster.
+/// Members of the original cluster can never join, because the new cluster has different ids even at the same
+/// URLs. All members restored from one backup with the same member list and token form one cluster.
 ///
 /// # Errors
-/// A damaged backup, a directory that holds something, or what the disk refuses.
+/// If the backup is corrupt, the directory is not empty, or disk I/O fails.
 pub fn restore(file: &Path, options: &RestoreOptions) -> Result<RestoredMember, RestoreError> {
     check_data_dir_empty(&options.data_dir)?;
     let (header, digest, mut store) = read(file, options.skip_hash_check)?;
@@ -145,7 +145,7 @@ pub fn restore(file: &Path, options: &RestoreOptions) -> Result<RestoredMember, 
     let _lock = lock_temp_dir(&temp_dir).map_err(data_dir_error)?;
     let result = write_data_dir(&temp_dir, options, &new_member, header, store);
     if result.is_err() {
-        // Nobody takes it for a member; the next try removes it.
+        // Best effort: a leftover temporary directory is never used as member data, and the next attempt clears it.
         drop(remove(&temp_dir));
     }
     let restored = result?;
@@ -168,14 +168,14 @@ fn remove(temp_dir: &Path) -> io::Result<()> {
     }
 }
 
-/// An empty draft that is nobody else's until what is given goes: another restore to the same place that is under way would
-/// otherwise be emptied in the midst of it, or take this one's half for its whole.
+/// Creates, locks and empties the temporary directory; the lock lasts until the returned file is dropped.
+/// Without it, concurrent restores to one path could erase or publish each other's partial data.
 fn lock_temp_dir(temp_dir: &Path) -> io::Result<File> {
     loop {
         fs::create_dir_all(temp_dir)?;
         let lock = File::open(temp_dir)?;
         rustix::fs::flock(&lock, FlockOperation::NonBlockingLockExclusive)?;
-        // Whoever held it before may have renamed or removed it.
+        // The previous lock holder may have renamed or removed the directory.
         let is_same_inode = fs::metadata(temp_dir).is_ok_and(|current| {
             lock.metadata()
                 .is_ok_and(|locked| (locked.dev(), locked.ino()) == (current.dev(), current.ino()))
@@ -183,7 +183,7 @@ fn lock_temp_dir(temp_dir: &Path) -> io::Result<File> {
         if !is_same_inode {
             continue;
         }
-        // What an earlier try left.
+        // Remove leftovers from an earlier attempt.
         for entry in fs::read_dir(temp_dir)? {
             let path = entry?.path();
             if path.is_dir() {
@@ -196,7 +196,7 @@ fn lock_temp_dir(temp_dir: &Path) -> io::Result<File> {
     }
 }
 
-/// Beside its place, so that it can be renamed.
+/// The temporary directory is a sibling of the data directory, so that it can be renamed into position.
 fn temp_dir_path(data_dir: &Path) -> PathBuf {
     let mut name = data_dir.file_name().unwrap_or_default().to_owned();
     name.push(".restoring");
@@ -217,7 +217,7 @@ fn check_data_dir_empty(path: &Path) -> Result<(), RestoreError> {
     }
 }
 
-/// The state, with the backup's head and hash.
+/// Reads a backup or etcd snapshot, and returns its header, hash and store.
 fn read(path: &Path, skip_hash_check: bool) -> Result<(BackupHeader, [u8; 32], Store), RestoreError> {
     let unreadable = |source| RestoreError::File {
         path: path.to_path_buf(),
@@ -236,7 +236,7 @@ fn read(path: &Path, skip_hash_check: bool) -> Result<(BackupHeader, [u8; 32], S
     if berth_bolt::is_database(&prefix) {
         return read_etcd(path, file, skip_hash_check);
     }
-    // A backup may come through a pipe, in which nobody can go back.
+    // The backup may come from a pipe, which cannot seek.
     let mut file = prefix.chain(file);
     let mut verifier = BackupVerifier::default();
     let mut restorer = Restorer::new();
@@ -274,8 +274,9 @@ fn read_etcd(
     Ok((header, digest, store))
 }
 
-/// The members of the new cluster. Their ids come from the backup too: the same URLs and token as before make others.
-/// So does the number of `changes` to the backup's keys: versions that restore different states must not form one cluster.
+/// Derives the new cluster's members. Their ids include the backup's digest, so the same URLs and token give
+/// new ids. They also include the number of `changes` to the backup's keys, so that Berth versions that
+/// restore different states cannot form one cluster.
 fn new_member(options: &RestoreOptions, digest: &[u8; 32], changes: u64) -> Result<NewMember, RestoreError> {
     let Some(initial) = &options.initial_cluster else {
         return Ok(NewMember::default());
@@ -312,7 +313,7 @@ fn new_member(options: &RestoreOptions, digest: &[u8; 32], changes: u64) -> Resu
     })
 }
 
-/// Everything that the first start finds.
+/// Writes everything that the member needs for its first start.
 fn write_data_dir(
     dir: &Path,
     options: &RestoreOptions,
@@ -334,7 +335,7 @@ fn write_data_dir(
     let ids: Vec<u64> = founders.iter().map(|member| member.id).collect();
     let mut membership = Membership::bootstrap(&ids);
     membership.members = founders.into_iter().map(|member| (member.id, member)).collect();
-    // The log goes on behind the backup's last entry: numbers that clients have seen are not given again.
+    // Continue the log after the backup's last entry, so that indexes seen by clients are not reused.
     let mark = SnapshotMeta {
         index: header.raft_index.max(1),
         term: header.term.max(1),

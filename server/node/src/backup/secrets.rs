@@ -1,5 +1,6 @@
-//! The cluster's records in a backup. They hold the join token and the variables of containers, and any client may take a backup
-//! while users are off. So each value is encrypted with a key derived from the authority's (`docs/adr/0027-secrets-of-a-cluster.md`).
+//! Encrypts the cluster's records in a backup. They contain the join token and containers' environment
+//! variables, and any client can take a backup while auth is disabled. Each value is encrypted with a key
+//! derived from the CA's private key (`docs/adr/0027-secrets-of-a-cluster.md`).
 
 use crate::host_access::cluster_directory;
 use berth_store::{Key, Store, Value};
@@ -10,7 +11,8 @@ use rustls_pki_types::PrivateKeyDer;
 use rustls_pki_types::pem::PemObject as _;
 use std::path::Path;
 
-/// Takes the secrets out of a copy of the state, and returns whether it has encrypted records. None if the key is missing. Blocks.
+/// Removes or encrypts the secrets in a copy of the store, and returns whether records were encrypted. `None`
+/// if the key is missing. Blocking.
 pub(crate) fn protect(store: &mut Store, ca_keys: Option<&Path>, backup_id: &str) -> Option<bool> {
     let directory = cluster_directory();
     store.redact(&directory);
@@ -35,7 +37,7 @@ pub(crate) fn protect(store: &mut Store, ca_keys: Option<&Path>, backup_id: &str
     Some(true)
 }
 
-/// Decrypts the records with the key of the file that fits. None if there is none.
+/// Decrypts the records with the first matching key in the file. `None` if no key matches.
 pub(super) fn decrypt(store: &Store, ca_keys: &Path, backup_id: &str) -> Option<Store> {
     derive_keys(ca_keys, backup_id).iter().find_map(|key| {
         let mut store = store.clone();
@@ -44,7 +46,7 @@ pub(super) fn decrypt(store: &Store, ca_keys: &Path, backup_id: &str) -> Option<
     })
 }
 
-/// The name of a host that could neither take nor restore an encrypted backup.
+/// The name of a host that is too old to create or restore an encrypted backup.
 fn outdated_host(store: &Store) -> Option<String> {
     let hosts = store
         .view()
@@ -59,7 +61,7 @@ fn outdated_host(store: &Store) -> Option<String> {
         .map(|host| host.name)
 }
 
-/// One for each private key in the file. Each backup has its own.
+/// Derives a backup-specific encryption key from each private key in the file.
 fn derive_keys(file: &Path, backup_id: &str) -> Vec<LessSafeKey> {
     let derive = |private: PrivateKeyDer<'_>| {
         let secret = hkdf::Salt::new(hkdf::HKDF_SHA256, backup_id.as_bytes()).extract(private.secret_der());
@@ -77,7 +79,7 @@ fn derive_keys(file: &Path, backup_id: &str) -> Vec<LessSafeKey> {
         .collect()
 }
 
-/// The nonce, the ciphertext and the tag.
+/// Encrypts a value into nonce, ciphertext and tag.
 fn seal(key: &LessSafeKey, name: &Key, value: &[u8]) -> Option<Value> {
     let nonce: [u8; NONCE_LEN] = rand::generate(&rand::SystemRandom::new()).ok()?.expose();
     let mut bytes = value.to_vec();

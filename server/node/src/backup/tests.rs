@@ -1,4 +1,4 @@
-//! Backups survive the way to a file and back, every damage is named, and what is restored is a new cluster.
+//! Tests that backups round-trip, that corruption is reported, and that a restore creates a new cluster.
 
 #![allow(
     clippy::unwrap_used,
@@ -31,7 +31,7 @@ fn header() -> BackupHeader {
     }
 }
 
-/// A state with that many keys, each of so many bytes.
+/// A store with `keys` keys, each with a value of `bytes` bytes.
 fn store(keys: u64, bytes: usize) -> Store {
     let mut store = Store::new();
     for number in 0..keys {
@@ -47,7 +47,7 @@ fn backup_bytes(store: &Store) -> Vec<u8> {
     std::iter::from_fn(|| body.next_block()).flatten().collect()
 }
 
-/// Reads a backup in pieces of this size.
+/// Reads a backup in blocks of the given size.
 fn read(bytes: &[u8], block: usize) -> Result<(BackupHeader, Store), BackupError> {
     let mut check = BackupVerifier::default();
     let mut restorer = Restorer::new();
@@ -107,20 +107,23 @@ fn every_truncation_and_bit_flip_is_detected() {
     longer.push(0);
     assert_eq!(
         read(&longer, 64).unwrap_err().to_string(),
-        format!("it is damaged at byte {}: bytes follow the end", backup.len())
+        format!(
+            "the file is damaged at byte {}: bytes follow the end",
+            backup.len()
+        )
     );
 }
 
 #[test]
 fn foreign_files_and_newer_formats_have_distinct_errors() {
     for (bytes, text) in [
-        (&b"{\"key\":\"/a\"}\n"[..], "it is no backup of berth"),
-        (b"berth-backup 1x", "it is no backup of berth"),
+        (&b"{\"key\":\"/a\"}\n"[..], "the file is not a berth backup"),
+        (b"berth-backup 1x", "the file is not a berth backup"),
         (
             b"berth-backup 22\nH",
-            "it is a backup of format \"22\", this program knows 1 and 2",
+            "unsupported backup format \"22\", expected 1 or 2",
         ),
-        (b"", "it is cut off at byte 0"),
+        (b"", "the file is truncated at byte 0"),
     ] {
         assert_eq!(read(bytes, 4096).unwrap_err().to_string(), text);
     }
@@ -142,7 +145,7 @@ fn arbitrary_input_does_not_panic() {
         let _naming = Naming { round, input: &input };
         assert!(
             read(&input, 97).is_err() || input == valid,
-            "a backup that was never made"
+            "a mutated backup was accepted"
         );
     }
 }
@@ -184,7 +187,7 @@ fn restored_members_form_one_new_cluster_with_the_data() {
     let all = [restored("a"), restored("b"), restored("c")];
     assert!(all.iter().all(|member| member.cluster == all[0].cluster));
     assert!(all[0].member != all[1].member && all[1].member != all[2].member);
-    // The same list and token from another backup, and without one, are other clusters.
+    // Another backup with the same member list and token gives a different cluster, as does a restore without a list.
     let mut again = options(scratch.path(), "a2", Some(list));
     again.name = "a".to_owned();
     assert_ne!(restore(&other, &again).unwrap().cluster, all[0].cluster);
@@ -210,7 +213,7 @@ fn restore_rejects_non_empty_directory_and_corrupt_backup() {
     restore(&file, &options(scratch.path(), "a", None)).unwrap();
     let error = restore(&file, &options(scratch.path(), "a", None)).unwrap_err();
     assert!(
-        error.to_string().ends_with("a: it holds something already"),
+        error.to_string().ends_with("a: the directory is not empty"),
         "{error}"
     );
     fs::create_dir(scratch.path().join("empty")).unwrap();
@@ -230,7 +233,7 @@ fn concurrent_restore_to_the_same_directory_fails() {
     let scratch = scratch();
     let file = scratch.path().join("file");
     fs::write(&file, backup_bytes(&store(10, 100))).unwrap();
-    // Another one, in the midst of it.
+    // Simulate another restore in progress.
     let temp_dir = scratch.path().join("a.restoring");
     fs::create_dir(&temp_dir).unwrap();
     fs::write(temp_dir.join("half"), "x").unwrap();
@@ -238,7 +241,7 @@ fn concurrent_restore_to_the_same_directory_fails() {
     rustix::fs::flock(&lock, rustix::fs::FlockOperation::NonBlockingLockExclusive).unwrap();
     assert!(restore(&file, &options(scratch.path(), "a", None)).is_err());
     assert!(temp_dir.join("half").exists() && !scratch.path().join("a").exists());
-    // It was cut off: what it left is no part of the next.
+    // The other restore is interrupted; its leftovers must not appear in the next one.
     drop(lock);
     restore(&file, &options(scratch.path(), "a", None)).unwrap();
     assert!(!temp_dir.exists() && !scratch.path().join("a").join("half").exists());

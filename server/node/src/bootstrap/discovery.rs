@@ -1,5 +1,5 @@
-//! Forming a cluster by a discovery URL: a directory of another store, in which each member registers itself until as many
-//! are there as its `_config/size` says.
+//! Bootstrap through a discovery URL: a directory in another store where members register until their number
+//! reaches `_config/size`.
 
 use crate::bootstrap::tunnel::{self, HttpProxy};
 use crate::bootstrap::{MAX_INITIAL_MEMBERS, member_id};
@@ -18,49 +18,48 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
-/// How long the others are waited for. Then the start fails; the registration stays, and the next start goes on with it.
+/// How long to wait for the other members before startup fails. The registration remains, and the next start reuses it.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(600);
-/// Pause between two looks at the directory, and after a failure of the service.
+/// Poll interval for the discovery directory, and the backoff after a failed request.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_BACKOFF: Duration = Duration::from_secs(2);
-/// One request takes no longer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// An answer is not longer: a directory with as many registrations as a cluster may have members.
+/// Response size limit, large enough to list the registrations of a maximum-size cluster.
 const MAX_RESPONSE_BYTES: usize = 256 << 10;
 
-/// A request that may be tried again.
+/// A failed discovery request. All variants but `Fatal` are retried.
 #[derive(Debug, thiserror::Error)]
 enum DiscoveryError {
     #[error("{0}")]
     Fatal(#[from] BootstrapError),
     #[error("cannot connect")]
     Io(#[from] std::io::Error),
-    #[error("no TLS: {}", chain(.0))]
+    #[error("TLS handshake failed: {}", chain(.0))]
     Tls(#[from] HandshakeError),
-    #[error("no answer in time")]
+    #[error("request timed out")]
     Timeout,
-    #[error("the exchange broke")]
+    #[error("HTTP request failed")]
     Http(#[from] hyper::Error),
-    #[error("the answer cannot be read")]
+    #[error("invalid response")]
     InvalidResponse,
     #[error("status {0}")]
     Status(StatusCode),
-    #[error("the proxy does not connect: {0}")]
+    #[error("proxy CONNECT failed: {0}")]
     Proxy(&'static str),
 }
 
-/// The directory.
+/// HTTP client for the discovery directory.
 struct DiscoveryClient {
     url: String,
-    /// For https, by the system's authorities.
+    /// Set for HTTPS; trusts the system CAs.
     tls: Option<Arc<ClientTls>>,
     address: String,
     path: String,
-    /// By which it is asked.
+    /// The proxy that requests go through, if any.
     proxy: Option<HttpProxy>,
 }
 
-/// Registers this member, waits for the others, and gives all of them.
+/// Registers this member, waits for the others, and returns the initial cluster.
 pub(crate) async fn join(
     url: &str,
     proxy: Option<&str>,
@@ -71,7 +70,7 @@ pub(crate) async fn join(
     let id = format!("{:x}", member_id(peer_urls, url));
     let pairs = peer_urls.iter().map(|peer| format!("{name}={peer}"));
     let value = pairs.collect::<Vec<_>>().join(",");
-    tracing::info!(url, member = id, "registering for the forming of a cluster");
+    tracing::info!(url, member = id, "registering with the discovery service");
     let members = wait_for_members(&client, async || client.register_and_poll(&id, &value).await).await?;
     Ok(InitialCluster {
         members,
@@ -80,14 +79,14 @@ pub(crate) async fn join(
     })
 }
 
-/// Waits for the members without being one, and gives them.
+/// Waits for the complete member list without registering.
 pub(crate) async fn watch(url: &str, proxy: Option<&str>) -> Result<Vec<InitialMember>, BootstrapError> {
     let client = DiscoveryClient::new(url, proxy)?;
-    tracing::info!(url, "looking for the members of a cluster");
+    tracing::info!(url, "discovering cluster members");
     wait_for_members(&client, async || client.poll_members().await).await
 }
 
-/// Looks again and again, until there is something or the time is up.
+/// Polls until the member list is complete or the timeout expires.
 async fn wait_for_members(
     client: &DiscoveryClient,
     mut poll: impl AsyncFnMut() -> Result<Option<Vec<InitialMember>>, DiscoveryError>,
@@ -103,11 +102,7 @@ async fn wait_for_members(
             Err(error) => {
                 let text = error.to_string();
                 if text != last_error {
-                    tracing::warn!(
-                        url,
-                        error = text,
-                        "the discovery service does not answer; trying on"
-                    );
+                    tracing::warn!(url, error = text, "discovery request failed; retrying");
                     last_error = text;
                 }
                 RETRY_BACKOFF
@@ -152,7 +147,7 @@ impl DiscoveryClient {
         })
     }
 
-    /// How many members there will be.
+    /// The expected cluster size.
     async fn size(&self) -> Result<usize, DiscoveryError> {
         let (status, size) = self.request(Method::GET, "/_config/size", None).await?;
         let size = match status {
@@ -166,7 +161,7 @@ impl DiscoveryClient {
         })?)
     }
 
-    /// One round of one who takes no part: all members, if they are there.
+    /// Polls once without registering. Returns the members if all have registered.
     async fn poll_members(&self) -> Result<Option<Vec<InitialMember>>, DiscoveryError> {
         let size = self.size().await?;
         let mut registered = self.registrations().await?;
@@ -177,7 +172,7 @@ impl DiscoveryClient {
         members(registered).map(Some)
     }
 
-    /// One round: the size, the own registration, the others. All members, if they are there.
+    /// Polls once, registering this member if necessary. Returns the members if all have registered.
     async fn register_and_poll(
         &self,
         id: &str,
@@ -189,7 +184,7 @@ impl DiscoveryClient {
             let (status, _) = self
                 .request(Method::PUT, &format!("/{id}?prevExist=false"), Some(value))
                 .await?;
-            // Who is there already may be this member, before a restart.
+            // The key may already exist because this member registered before a restart.
             if status != StatusCode::CREATED && status != StatusCode::PRECONDITION_FAILED {
                 return Err(DiscoveryError::Status(status));
             }
@@ -216,7 +211,7 @@ impl DiscoveryClient {
         members(registered).map(Some)
     }
 
-    /// Ids and values, in the order in which they came.
+    /// Member IDs and values, in registration order.
     async fn registrations(&self) -> Result<Vec<(String, String)>, DiscoveryError> {
         let (status, node) = self.request(Method::GET, "", None).await?;
         if status == StatusCode::NOT_FOUND {
@@ -233,7 +228,7 @@ impl DiscoveryClient {
         Ok(entries.collect())
     }
 
-    /// One request; the node of its answer, if it has one.
+    /// Sends a request and returns the status and the response's v2 node, if any.
     async fn request(
         &self,
         method: Method,
@@ -274,7 +269,7 @@ impl DiscoveryClient {
             }
         };
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(socket)).await?;
-        // It ends with the sender.
+        // The connection task exits when the sender is dropped.
         let driver = tokio::spawn(connection);
         let form = value.map_or(String::new(), |value| {
             let encoded = percent_encoding::utf8_percent_encode(value, percent_encoding::NON_ALPHANUMERIC);
@@ -315,7 +310,7 @@ fn members(registered: Vec<(String, String)>) -> Result<Vec<InitialMember>, Disc
     Ok(InitialCluster::parse(&all.join(","))?)
 }
 
-/// What of an answer counts.
+/// The part of a v2 response that discovery needs.
 #[derive(serde::Deserialize)]
 struct DiscoveryResponse {
     node: Option<Node>,

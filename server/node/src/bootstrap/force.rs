@@ -1,7 +1,7 @@
-//! A member that leaves the cluster of which the majority is lost for ever, and goes on alone with all that it has.
+//! `--force-new-cluster`: after permanent quorum loss, turns a member into a single-member cluster with all its data.
 //!
-//! The new cluster has an id of its own, so that those of the old one can never speak to it again, whatever they still hold. What
-//! this member has in its log and could not know to be committed is kept: an answered write may be among it.
+//! The new cluster gets a new ID, so members of the old one can never talk to it. Log entries not known to be
+//! committed are kept, because they may include acknowledged writes.
 
 use crate::bootstrap::{limits, replica_config};
 use crate::config::NodeConfig;
@@ -16,10 +16,10 @@ use berth_store::Store;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Turns in which the log must have been applied: each takes megabytes of it, and the whole of it is in memory.
+/// Iteration limit for applying the log. Each iteration applies megabytes, and the whole log fits in memory.
 const MAX_APPLY_ITERATIONS: usize = 1 << 20;
 
-/// What the disk held, brought to its end.
+/// The state after applying the entire on-disk log.
 struct RecoveredState {
     store: Store,
     membership: Membership,
@@ -27,7 +27,8 @@ struct RecoveredState {
     term: u64,
 }
 
-/// Does what `--force-new-cluster` says, unless it is done already or the cluster is not lost. No port is bound before.
+/// Performs `--force-new-cluster`, unless it is already done or the cluster still has a quorum. Runs before
+/// any port is bound.
 pub(crate) async fn force_new_cluster(config: &NodeConfig, tls: Option<&Arc<Tls>>) -> Result<(), NodeError> {
     let path = || config.data_dir.clone();
     if Disk::is_marked_removed(&config.data_dir) {
@@ -55,7 +56,7 @@ pub(crate) async fn force_new_cluster(config: &NodeConfig, tls: Option<&Arc<Tls>
         return Err(NodeError::Removed { path: path() });
     }
     if is_sole_member(&saved_state.membership, id) {
-        tracing::info!("--force-new-cluster: the member is alone already");
+        tracing::info!("--force-new-cluster: already a single-member cluster");
         return blocking(move || Ok(disk.mark_forced()?)).await;
     }
     if let Some(path) = Disk::forced_marker(&config.data_dir) {
@@ -76,14 +77,15 @@ pub(crate) async fn force_new_cluster(config: &NodeConfig, tls: Option<&Arc<Tls>
     .await?;
     let persist = single_member_snapshot(&saved_state, id);
     blocking(move || {
-        // First the id: a member that was half forced is one of a cluster that has no others, and is forced again.
+        // Change the cluster ID first: if interrupted, the member is cut off from the old cluster and can be
+        // forced again.
         let cluster = disk.leave_cluster(&origin)?;
         disk.persist(&persist)?;
         disk.mark_forced()?;
         tracing::warn!(
             before = format!("{:x}", origin.identity.cluster),
             now = format!("{cluster:x}"),
-            "--force-new-cluster: the member left its cluster, and is a new one alone"
+            "--force-new-cluster: the member left its cluster and formed a new single-member cluster"
         );
         Ok(())
     })
@@ -143,7 +145,7 @@ fn is_sole_member(membership: &Membership, id: u64) -> bool {
         && !membership.is_joint()
 }
 
-/// Refuses if those that answer are a majority together with this member: two clusters would go on from one.
+/// Fails if this member and the reachable ones form a quorum, since forcing would cause a split brain.
 async fn ensure_quorum_lost(
     membership: &Membership,
     initial_members: &BTreeMap<u64, Member>,
@@ -159,7 +161,7 @@ async fn ensure_quorum_lost(
             Some(member)
         };
         for url in attributes.into_iter().flat_map(|member| &member.peer_urls) {
-            // Another cluster at the URL is none of the members.
+            // A server with a different cluster ID does not count as a reachable member.
             if fetch_cluster_info(url, tls)
                 .await
                 .is_ok_and(|info| info.cluster == cluster)
@@ -181,7 +183,7 @@ async fn ensure_quorum_lost(
     Ok(())
 }
 
-/// The snapshot from which the member goes on, behind everything that was in its log.
+/// Builds the single-member snapshot to restart from, at an index past the end of the log.
 fn single_member_snapshot(saved_state: &RecoveredState, id: u64) -> Persist {
     let mut membership = Membership::bootstrap(&[id]);
     if let Some(member) = saved_state.membership.members.get(&id) {
@@ -238,17 +240,17 @@ mod tests {
             index,
             term: 3,
             data: command.encode().into(),
-            // Some life of some member, and a number.
+            // An arbitrary proposer incarnation and sequence number.
             context: [7_u64.to_be_bytes(), index.to_be_bytes()].concat().into(),
             ..Entry::default()
         }
     }
 
-    /// One of three members, with writes in its log of which it knows only some to be committed.
+    /// Creates the data directory of one of three members, with a log that is only partly marked committed.
     fn lone_survivor(dir: &Path) {
         let member = |id| Member {
             name: format!("m{id}"),
-            // Nothing listens there.
+            // Nothing listens on this port.
             peer_urls: vec![format!("http://127.0.0.1:{id}")],
             ..Member::with_id(id)
         };
@@ -285,7 +287,7 @@ mod tests {
             .block_on(force_new_cluster(&config, None))
     }
 
-    /// The cluster's id; everything else is as it has to be.
+    /// Asserts the state expected after forcing and returns the cluster ID.
     fn assert_forced(dir: &Path) -> u64 {
         let opened = Disk::open(dir, &NewMember::default()).expect("a directory");
         let (mark, store) = opened.recovered.snapshot.expect("a snapshot");
@@ -298,7 +300,7 @@ mod tests {
             store
                 .view()
                 .get(&key, false)
-                .expect("a write that may have been answered");
+                .expect("a write that may have been acknowledged");
         }
         opened.origin.identity.cluster
     }
@@ -310,7 +312,7 @@ mod tests {
         run_force(dir.path()).expect("a new cluster");
         let cluster = assert_forced(dir.path());
         assert_ne!(cluster, 9);
-        // Once more does nothing.
+        // Forcing again is a no-op.
         run_force(dir.path()).expect("the same cluster");
         assert_eq!(assert_forced(dir.path()), cluster);
     }
@@ -322,7 +324,7 @@ mod tests {
         let opened = Disk::open(dir.path(), &NewMember::default()).expect("a directory");
         let interim_id = opened.disk.leave_cluster(&opened.origin).expect("another id");
         drop(opened);
-        // Without the flag it is a member of a cluster that has nobody else, and gets nowhere.
+        // Without the flag, the member has no peers under its new cluster ID and cannot reach a quorum.
         let opened = Disk::open(dir.path(), &NewMember::default()).expect("a directory");
         assert_eq!(opened.origin.initial_members.len(), 3);
         assert!(opened.recovered.snapshot.is_none());

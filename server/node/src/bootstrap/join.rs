@@ -1,4 +1,4 @@
-//! Joining a cluster that is there: what the flags say is held against what its members say, before anything is made.
+//! Joining an existing cluster. The flags are validated against the cluster's member list before anything is created.
 
 use crate::bootstrap::sorted;
 use crate::config::{InitialCluster, InitialMember};
@@ -12,18 +12,16 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How long a member is waited for that answers; then the start fails.
+/// How long to wait for any member to respond before startup fails.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the answers may contradict the flags: a member that lags does not know of the newest one yet.
+/// How long to retry while responses contradict the flags: a lagging member may not know the newest member yet.
 const MISMATCH_TIMEOUT: Duration = Duration::from_secs(3);
-/// Pause between two rounds.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Tokens that flags have when nothing was said. etcd compares none with those of a cluster that is there, so that its users
-/// say none.
+/// Default cluster tokens, which are not checked. etcd ignores the token when joining, so its users do not set one.
 const DEFAULT_TOKENS: [&str; 2] = ["berth-cluster", "etcd-cluster"];
 
-/// Asks the members named, until their answer fits or the time is up.
+/// Queries the listed members until a response matches the flags or the timeout expires.
 pub(crate) async fn join(
     initial: &InitialCluster,
     own: &InitialMember,
@@ -37,7 +35,9 @@ pub(crate) async fn join(
         let mut mismatch = None;
         for url in &urls {
             match fetch_cluster_info(url, tls).await {
-                Ok(info) if info.members.is_empty() => failures.push(format!("{url}: it is joining itself")),
+                Ok(info) if info.members.is_empty() => {
+                    failures.push(format!("{url}: the member is still joining"))
+                }
                 Ok(info) => {
                     match validate_join(initial, own, info, tls.is_some_and(|tls| tls.is_mandatory())) {
                         Ok(new_member) => return Ok(new_member),
@@ -61,8 +61,8 @@ pub(crate) async fn join(
     }
 }
 
-/// What a first start makes of an answer, if that is the cluster that the flags describe. Among hosts the certificate
-/// identifies the cluster, and the list of members may be outdated by a host that joins at the same time.
+/// Checks that the cluster matches the flags and derives the member's initial state. For hosts, the
+/// certificate identifies the cluster, and the member list may be stale because of a concurrent join.
 fn validate_join(
     initial: &InitialCluster,
     own: &InitialMember,
@@ -120,7 +120,7 @@ fn validate_join(
     })
 }
 
-/// As the flag has it.
+/// Formats the members in `--initial-cluster` syntax.
 fn format_members(members: &[Member]) -> String {
     let pairs = members.iter().flat_map(|member| {
         let name = if member.name.is_empty() {
@@ -133,7 +133,7 @@ fn format_members(members: &[Member]) -> String {
     pairs.collect::<Vec<_>>().join(",")
 }
 
-/// Members that have not started have the names of the flags.
+/// Fills in the names of unstarted members from the flags.
 fn fill_names(initial: &InitialCluster, mut members: Vec<Member>) -> Vec<Member> {
     for member in &mut members {
         let configured = initial

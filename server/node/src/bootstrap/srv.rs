@@ -1,4 +1,4 @@
-//! Who forms a cluster, or serves clients, by the SRV records of a domain.
+//! Discovery of peer and client URLs from DNS SRV records.
 
 use crate::config::{InitialCluster, InitialMember, SrvDiscovery};
 use crate::error::BootstrapError;
@@ -10,10 +10,10 @@ use hickory_resolver::proto::rr::RData;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-/// Records of one name that are looked at; a cluster of more would be refused anyway.
+/// Maximum records read per DNS name. A larger cluster would be rejected anyway.
 const MAX_RECORDS: usize = 64;
 
-/// A host and a port that a record names, and whether TLS is spoken there.
+/// The host and port of an SRV record, and whether it uses TLS.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Target {
     host: String,
@@ -30,7 +30,7 @@ impl Target {
 }
 
 impl SrvDiscovery {
-    /// The members that form the cluster: numbers are their names, but for this one, which is found by its address.
+    /// The initial cluster. This member is identified by its address; the others are named by their index.
     pub(crate) async fn members(
         &self,
         name: &str,
@@ -88,7 +88,7 @@ impl SrvDiscovery {
         })
     }
 
-    /// Where clients are served, and where the members reach each other; either may be unknown.
+    /// The client URLs and the peer URLs; either list may be empty.
     pub(crate) async fn gateway_urls(&self) -> Result<(Vec<String>, Vec<String>), BootstrapError> {
         let lookup = SrvLookup::new(self)?;
         let urls = |targets: Vec<Target>| targets.iter().map(Target::url).collect();
@@ -103,10 +103,10 @@ impl SrvDiscovery {
         }
     }
 
-    /// The URLs where clients are served.
+    /// The client URLs.
     ///
     /// # Errors
-    /// No such records, or nobody to ask for them.
+    /// There are no matching records, or no DNS server is reachable.
     pub async fn clients(&self) -> Result<Vec<String>, BootstrapError> {
         let targets = SrvLookup::new(self)?.targets("etcd-client").await?;
         Ok(targets.iter().map(Target::url).collect())
@@ -145,7 +145,7 @@ impl SrvLookup<'_> {
         })
     }
 
-    /// What the records of a service name, with TLS and without, the same for all who ask.
+    /// The TLS and plaintext SRV targets of a service, sorted so that all members see the same order.
     async fn targets(&self, service: &str) -> Result<Vec<Target>, BootstrapError> {
         let domain = self.discovery.domain.trim_matches('.');
         let suffix = match &self.discovery.service_name {
@@ -182,7 +182,7 @@ impl SrvLookup<'_> {
         Ok(targets)
     }
 
-    /// The addresses of a place; none if its host is not known.
+    /// Resolves a target. Empty if the lookup fails.
     async fn addresses(&self, target: &Target) -> Vec<(IpAddr, u16)> {
         let host = target.host.trim_start_matches('[').trim_end_matches(']');
         if let Ok(address) = host.parse() {
@@ -195,7 +195,7 @@ impl SrvLookup<'_> {
     }
 }
 
-/// Host and port of a URL; of another text nothing that is found.
+/// Parses a URL's host and port. Invalid input yields a target that matches nothing.
 fn parse_target(url: &str) -> Target {
     let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
     let (host, port) = rest.trim_end_matches('/').rsplit_once(':').unwrap_or((rest, ""));

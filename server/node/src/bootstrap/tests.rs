@@ -1,4 +1,4 @@
-//! Times in ticks, and what flags about the forming of a cluster come to.
+//! Tests for tick conversion and bootstrap flag handling.
 
 use super::{limits, new_member, validate_initial_cluster};
 use crate::config::{InitialCluster, NodeConfig};
@@ -55,7 +55,7 @@ fn initial_members_derive_same_cluster_id() {
     };
     let (a, b) = (bootstrap("a", THREE, "t"), bootstrap("b", THREE, "t"));
     assert_eq!(a.initial_members.len(), 3);
-    let identity = |new_member: &crate::disk::NewMember| new_member.identity.expect("not drawn");
+    let identity = |new_member: &crate::disk::NewMember| new_member.identity.expect("a derived identity");
     assert_eq!(identity(&a).cluster, identity(&b).cluster);
     assert_ne!(identity(&a).member, identity(&b).member);
     assert!(

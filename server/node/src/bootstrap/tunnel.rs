@@ -1,22 +1,22 @@
-//! An HTTP proxy on the way to a discovery service.
+//! HTTP proxy support for reaching a discovery service.
 
 use crate::error::BootstrapError;
 use std::io;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-/// The port of a proxy that names none.
+/// Used when the proxy address has no port.
 const DEFAULT_PORT: u16 = 80;
-/// The head of a proxy's answer is not longer; what would follow belongs to the service.
+/// Size limit for the headers of the proxy's CONNECT response.
 const MAX_HEADER_BYTES: usize = 8 << 10;
 
-/// Where the proxy is.
+/// The address of an HTTP proxy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HttpProxy {
     pub(crate) address: String,
 }
 
-/// Why there is no way through.
+/// Failure to open a CONNECT tunnel.
 #[derive(Debug)]
 pub(crate) enum TunnelError {
     Io(io::Error),
@@ -30,7 +30,7 @@ impl From<io::Error> for TunnelError {
 }
 
 impl HttpProxy {
-    /// Reads `HOST[:PORT]`, with `http://` in front or without.
+    /// Parses `[http://]HOST[:PORT]`.
     pub(crate) fn parse(text: &str) -> Result<HttpProxy, BootstrapError> {
         let invalid = || BootstrapError::DiscoveryProxy {
             text: text.to_owned(),
@@ -53,15 +53,15 @@ impl HttpProxy {
     }
 }
 
-/// Asks the proxy to connect to a host and port; after that the socket leads there.
+/// Opens a CONNECT tunnel to `host:port` on a socket connected to the proxy.
 pub(crate) async fn open(socket: &mut TcpStream, address: &str) -> Result<(), TunnelError> {
     let request = format!("CONNECT {address} HTTP/1.1\r\nHost: {address}\r\n\r\n");
     socket.write_all(request.as_bytes()).await?;
     let mut header = Vec::new();
-    // Byte by byte: what follows the head is the service's. It happens once for each request, which are few.
+    // Read byte by byte so as not to consume tunnel data after the headers. Requests are few, so this is cheap enough.
     while !header.ends_with(b"\r\n\r\n") {
         if header.len() >= MAX_HEADER_BYTES {
-            return Err(TunnelError::Refused("its answer has no end"));
+            return Err(TunnelError::Refused("response headers exceed the size limit"));
         }
         header.push(socket.read_u8().await?);
     }
@@ -69,8 +69,8 @@ pub(crate) async fn open(socket: &mut TcpStream, address: &str) -> Result<(), Tu
     let is_http = tokens.next().is_some_and(|token| token.starts_with(b"HTTP/1."));
     match tokens.next() {
         Some([b'2', ..]) if is_http => Ok(()),
-        Some(_) if is_http => Err(TunnelError::Refused("it refused")),
-        Some(_) | None => Err(TunnelError::Refused("it speaks no HTTP")),
+        Some(_) if is_http => Err(TunnelError::Refused("request refused")),
+        Some(_) | None => Err(TunnelError::Refused("response is not HTTP")),
     }
 }
 

@@ -1,4 +1,4 @@
-//! What each connection holds without having waited for it: buffers, calls, short requests and watches.
+//! Per-connection accounting of memory that is charged without waiting: buffers, calls, small requests and watches.
 
 use super::{Budget, Pool, Shares, lock};
 use futures_util::task::AtomicWaker;
@@ -7,18 +7,18 @@ use std::sync::atomic::{AtomicIsize, AtomicU8, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::task::{Context, Poll};
 
-/// One connection, or all unauthenticated ones together, get this part of a share.
+/// One connection, or all unauthenticated connections together, may use 1/N of a share.
 const ALLOWANCE_DIVISOR: usize = 4;
 
-/// The bit of [`Account::bytes`] that says that the connection is being closed. Its bytes count as free from then on.
+/// Flag bit in [`Account::bytes`]: the connection is closing, and its bytes count as free.
 const CLOSED: usize = 1 << (usize::BITS - 1);
 
-/// The best credentials that a connection has shown.
+/// The highest privilege level a connection has authenticated with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ConnectionClass {
     Unauthenticated,
     User,
-    /// A host of the cluster. It never waits for memory, and is not closed for lack of it.
+    /// A cluster host. Never waits for memory and is never closed to reclaim it.
     Host,
 }
 
@@ -43,7 +43,7 @@ impl Allowance {
 #[derive(Debug, Default)]
 pub(super) struct Accounts {
     open: Mutex<BTreeMap<u64, Weak<Account>>>,
-    /// Signed, because a close can overtake a charge.
+    /// Signed, because a close can race ahead of a charge.
     bytes: AtomicIsize,
 }
 
@@ -57,20 +57,20 @@ impl Accounts {
     }
 }
 
-/// The account of one connection.
+/// Memory usage of one connection.
 #[derive(Debug)]
 pub(crate) struct Account {
     pub(super) budget: Arc<Budget>,
     pub(super) id: u64,
     bytes: AtomicUsize,
-    /// Bytes of long requests so far.
+    /// Total bytes received for large requests.
     pub(super) received: AtomicUsize,
     class: AtomicU8,
     allowance: OnceLock<Allowance>,
     task: AtomicWaker,
 }
 
-/// Bytes on an account, given back when this is dropped.
+/// Bytes charged to an account, released on drop.
 #[derive(Debug)]
 pub(crate) struct Charge {
     pub(crate) account: Arc<Account>,
@@ -92,7 +92,7 @@ impl Budget {
         account
     }
 
-    /// Closes the connections that have shown the hosts' key, which is no longer valid.
+    /// Closes connections that authenticated with the host key, after that key has become invalid.
     pub(crate) fn close_hosts(&self) {
         self.accounts
             .all()
@@ -101,8 +101,8 @@ impl Budget {
             .for_each(|account| account.close());
     }
 
-    /// Closes the connections that hold most, until a sixteenth of the share is free: each call visits all of them.
-    /// Unauthenticated ones go first while they hold more than their part.
+    /// Closes the connections using the most memory until 1/16 of the share is free, to amortize the full
+    /// scan. Unauthenticated connections go first while they exceed their allowance.
     fn reclaim(&self) {
         let share = self.shares.connections;
         let accounts = self
@@ -129,7 +129,7 @@ impl Budget {
 }
 
 impl Account {
-    /// Never waits. If the share is used up, connections are closed, maybe this one.
+    /// Charges memory without waiting. If the share is exhausted, connections are closed, possibly this one.
     pub(crate) fn charge(self: &Arc<Self>, bytes: usize) -> Charge {
         let mut charge = Charge {
             account: Arc::clone(self),
@@ -139,7 +139,7 @@ impl Account {
         charge
     }
 
-    /// While users are switched off, every client counts as one.
+    /// While authentication is disabled, unauthenticated clients count as users.
     pub(crate) fn class(&self) -> ConnectionClass {
         match self.class.load(Ordering::Relaxed) {
             class if class == ConnectionClass::Host as u8 => ConnectionClass::Host,

@@ -4,7 +4,7 @@ use rustix::process::{Resource, getrlimit};
 use std::fs::read_to_string;
 use std::path::Path;
 
-/// The least of the machine's memory, the limits of this process, and those of its cgroup and the cgroups above it.
+/// The minimum of physical memory, the process's rlimits, and the limits of its cgroup and ancestor cgroups.
 pub(crate) fn memory_limit() -> u64 {
     let system = rustix::system::sysinfo();
     let machine = (system.totalram as u64).saturating_mul(system.mem_unit.into());
@@ -17,7 +17,8 @@ pub(crate) fn memory_limit() -> u64 {
         .fold(machine, u64::min)
 }
 
-/// `own` is the text of `/proc/self/cgroup`. In a container its paths may not exist, and the mount's root is the own cgroup.
+/// `own` is the content of `/proc/self/cgroup`. In a container its paths may not exist, and the mount root is
+/// the process's cgroup.
 pub(super) fn cgroup_limit(mounts: &Path, own: &str) -> Option<u64> {
     let of_hierarchy = |line: &str| {
         let (controllers, path) = line.split_once(':')?.1.split_once(':')?;

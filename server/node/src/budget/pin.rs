@@ -1,4 +1,5 @@
-//! Readers that keep a part of an old state. That costs nothing at first, and then at most what has been written since.
+//! Accounting for readers that pin an old version of the store. A pin is free at first and retains at most
+//! the bytes written since.
 
 use super::{Account, Budget, lock};
 use std::collections::BTreeMap;
@@ -10,19 +11,19 @@ pub(super) struct Pins {
     open: BTreeMap<u64, Pinned>,
     /// Bytes that have been written since the start.
     written: u64,
-    /// The last reading of a counter of those, which a received snapshot sets back.
+    /// Last observed value of the bytes-written counter, which is reset when a snapshot is installed.
     counter: u64,
 }
 
 #[derive(Debug)]
 struct Pinned {
-    /// [`Pins::written`] when it began.
+    /// [`Pins::written`] when the pin was created.
     since: u64,
     bytes: u64,
     account: Arc<Account>,
 }
 
-/// Lasts until it is dropped.
+/// Guard for a pinned store version, released on drop.
 #[derive(Debug)]
 pub(crate) struct StatePin {
     budget: Arc<Budget>,
@@ -30,7 +31,7 @@ pub(crate) struct StatePin {
 }
 
 impl Account {
-    /// The connection keeps up to so many bytes of the present state.
+    /// Records that the connection pins up to `bytes` of the current store version.
     pub(crate) fn pin(self: &Arc<Self>, bytes: u64) -> StatePin {
         let mut pins = lock(&self.budget.pins);
         let (id, since) = (self.budget.new_id(), pins.written);
@@ -50,8 +51,9 @@ impl Account {
 }
 
 impl Budget {
-    /// Closes the readers that may keep too much, now that `counter` bytes have been written and the keys have `stored` bytes.
-    /// Recent pins together keep no more than was written in their time, and older ones no more than their sizes.
+    /// Closes readers that may pin too much memory, given `counter` bytes written and `stored` bytes of keys.
+    /// Recent pins together retain at most the bytes written since their creation, and older pins at most
+    /// their own sizes.
     pub(crate) fn check_pins(&self, counter: u64, stored: u64) {
         let half = self.shares.keys.saturating_sub(stored) / 2 + self.shares.pinned / 2;
         let mut pins = lock(&self.pins);

@@ -1,16 +1,16 @@
-//! Bytes that are handed out in the order of the requests for them.
+//! A pool of byte permits, granted in FIFO order.
 
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// A request for more than its size gets all of it.
+/// A request larger than the pool acquires the whole pool.
 #[derive(Debug)]
 pub(crate) struct Pool {
     pub(crate) size: usize,
     free: Arc<Semaphore>,
 }
 
-/// Bytes of a pool, given back when this is dropped.
+/// Bytes acquired from a pool, released on drop.
 #[derive(Debug, Default)]
 pub(crate) struct Permit(Option<OwnedSemaphorePermit>);
 
@@ -22,7 +22,7 @@ impl Pool {
         }
     }
 
-    /// None if others wait, or too little is free.
+    /// Returns `None` if there are waiters or too few free bytes.
     pub(crate) fn try_take(&self, bytes: usize) -> Option<Permit> {
         let permit = Arc::clone(&self.free)
             .try_acquire_many_owned(self.count(bytes))
@@ -40,7 +40,7 @@ impl Pool {
         )
     }
 
-    /// True whenever a request waits, since the first of those takes what is free.
+    /// Always true while there are waiters, since the first waiter takes all free permits.
     pub(super) fn is_exhausted(&self) -> bool {
         self.free.available_permits() == 0
     }

@@ -1,4 +1,4 @@
-//! Memory for a response, from before it is encoded until the socket has taken its last byte.
+//! Memory reserved for a response, from before encoding until its last byte is written to the socket.
 
 use super::{Account, Budget, Charge, ConnectionClass, Permit, Pool, lock};
 use bytes::Bytes;
@@ -7,25 +7,26 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// A response up to this size is a part of what its call or connection is charged.
+/// Responses up to this size are covered by the base charge of their call or connection.
 const FREE_BYTES: usize = 4 << 10;
 
-/// One up to this size does not wait behind the long ones of other connections, if its own holds little.
+/// Responses up to this size do not queue behind other connections' large responses, provided their own
+/// connection uses little memory.
 const SMALL_RESPONSE_BYTES: usize = 128 << 10;
 const LOW_USAGE_BYTES: usize = 1 << 20;
 
-/// While others wait, a reader has this long for a response, and a millisecond more for each so many bytes that it holds.
+/// Under contention, a client gets this long to read a response, plus 1 ms per `BYTES_PER_MS` unsent bytes.
 const READ_GRACE_PERIOD: Duration = Duration::from_secs(2);
 const BYTES_PER_MS: usize = 4 << 10;
 
-/// How often waiting responses look for slow readers.
+/// How often responses that wait for memory check for slow readers.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Encoded responses that hold a part of the pool, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct UnsentResponses {
     responses: BTreeMap<u64, (Instant, usize, Arc<Account>)>,
-    /// When slow readers were last closed: unauthenticated ones, and all.
+    /// Times of the last slow-reader checks: of unauthenticated connections, and of all connections.
     checked: [Option<Instant>; 2],
 }
 
@@ -33,11 +34,11 @@ pub(super) struct UnsentResponses {
 pub(crate) enum Reservation {
     Free,
     Charged(Charge),
-    /// Of the connection's allowance, and of the pool.
+    /// Permits from the connection's allowance and from the shared pool.
     Pooled(Arc<Account>, [Permit; 2]),
 }
 
-/// The owner behind the [`Bytes`] of a response, so that no transport has to know of the budget.
+/// Owns a response's [`Bytes`] and its reservation, so that transports need not know about the budget.
 struct ReservedBuffer {
     bytes: Vec<u8>,
     reservation: Reservation,
@@ -65,19 +66,19 @@ impl Account {
         Some(Reservation::Pooled(Arc::clone(self), permits))
     }
 
-    /// Waits for room. That ends, because the holders either read or are closed.
+    /// Waits for memory. The wait is finite, because clients holding memory either read or are disconnected.
     pub(crate) async fn reserve(self: &Arc<Self>, bytes: usize) -> Reservation {
         match self.try_reserve(bytes) {
             Some(reservation) => reservation,
             None => {
-                // The caller keeps the values that it is going to encode.
+                // While waiting, the caller pins the values it is going to encode.
                 let _values = self.pin(bytes as u64);
                 self.reserve_before_read(bytes).await
             }
         }
     }
 
-    /// The same for a caller that reads the values afterwards.
+    /// Like `reserve`, for a caller that has not read the values yet and so pins nothing.
     pub(crate) async fn reserve_before_read(self: &Arc<Self>, bytes: usize) -> Reservation {
         Box::pin(self.wait_for_capacity(bytes)).await
     }
@@ -129,7 +130,7 @@ impl Budget {
 }
 
 impl Reservation {
-    /// Gives back what the response has not needed, and the rest when its bytes are dropped.
+    /// Releases the unused part of the reservation now, and the rest when the returned bytes are dropped.
     pub(crate) fn attach(mut self, mut bytes: Vec<u8>) -> Bytes {
         let mut id = 0;
         match &mut self {

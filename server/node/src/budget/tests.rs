@@ -1,4 +1,4 @@
-//! The budget by itself, on a paused clock.
+//! Unit tests for the memory budget, on a paused clock.
 
 use super::{Budget, ConnectionClass, Shares, Stalled, Upload, limit::cgroup_limit};
 use futures_util::FutureExt as _;
@@ -107,7 +107,7 @@ async fn slow_reader_is_limited_to_quarter_of_pool_and_closed_under_contention()
     );
     let mut waiting = std::pin::pin!(other.reserve(MIB));
     tokio::select! {
-        _ = &mut waiting => panic!("there is no room"),
+        _ = &mut waiting => panic!("the pool should be exhausted"),
         () = std::future::poll_fn(|context| readers[0].poll_closed(context)) => unsent.clear(),
     }
     assert!(waiting.now_or_never().is_some());

@@ -1,7 +1,7 @@
-//! The body of a request, charged as it arrives.
+//! Memory accounting for request bodies, charged as they arrive.
 //!
-//! Half-read bodies could fill a pool and then wait for each other. So a body that finds the first pool empty waits once, for its
-//! whole rest, in a second pool whose holders need nothing more.
+//! Partially read bodies could fill a pool and deadlock. So when the first pool is exhausted, a body waits
+//! once to reserve its entire remainder from a second pool, whose holders can always finish.
 
 use super::{Account, Charge, ConnectionClass, Permit, WAIT_TIMEOUT};
 use std::sync::Arc;
@@ -10,16 +10,16 @@ use std::time::Duration;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// A request up to this size never waits: HTTP/2 lets a client send that much unasked.
+/// Requests up to this size never wait: they fit in HTTP/2's initial flow-control window.
 pub(crate) const SMALL_REQUEST_BYTES: usize = 64 << 10;
 
-/// A longer one is charged in steps of this size, and its first step does not wait either.
+/// Larger requests are charged in steps of this size; the first step never waits.
 const STEP_BYTES: usize = 16 << 10;
 
-/// The time for sending a body, without that of waiting for memory.
+/// Timeout for receiving a body, excluding time spent waiting for memory.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// While others wait, a connection has to send this much in each interval to keep its memory.
+/// Under contention, a connection must send this many bytes per interval to keep its memory.
 const PROGRESS_BYTES: usize = 256 << 10;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -29,10 +29,10 @@ pub(crate) struct Stalled;
 
 #[derive(Debug)]
 pub(crate) struct Upload {
-    /// The announced size, or the limit.
+    /// The declared body size, or the size limit if unknown.
     expected: usize,
     arrived: usize,
-    /// What is not covered by `permits`.
+    /// Bytes not covered by `permits`.
     charge: Charge,
     permits: Vec<Permit>,
     permitted: usize,
@@ -59,7 +59,7 @@ impl Upload {
         }
     }
 
-    /// So many bytes have arrived in all. Returns when more may be read.
+    /// Records the total bytes received so far, and waits until more may be read.
     pub(crate) async fn record_received(&mut self, bytes: usize) -> Result<(), Elapsed> {
         let more = bytes.saturating_sub(std::mem::replace(&mut self.arrived, bytes));
         self.charge.account.received.fetch_add(more, Ordering::Relaxed);
@@ -128,12 +128,12 @@ impl Upload {
         }
     }
 
-    /// The decoded request takes so many bytes more than its body.
+    /// Charges the memory that the decoded request uses in addition to its body.
     pub(crate) fn add(&mut self, bytes: usize) {
         self.charge.set(self.charge.bytes() + bytes);
     }
 
-    /// Moves all of it to the connection's account, for a call that may stay open for ever.
+    /// Moves the pool reservation to the connection's account, for a call that may stay open indefinitely.
     pub(crate) fn move_to_account(&mut self) {
         let permitted = std::mem::take(&mut self.permitted);
         self.add(permitted.min(self.arrived));

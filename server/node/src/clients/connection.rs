@@ -1,5 +1,5 @@
-//! One connection: plain requests to keys by a loop of our own, all else by hyper; the pace it has to keep, and where its
-//! requests go.
+//! Serves one client connection: simple v2 key requests on a hand-written fast path, everything else through
+//! hyper. Also enforces timeouts and dispatches requests.
 
 use crate::budget::Charge;
 use crate::clients::fast_path::{self, CommonHeaders, NextStep};
@@ -38,22 +38,23 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// The head of a request: the target and 32 KiB of headers; a larger one is 431, as is one with more than 100 headers.
+/// Size limit for a request head: the target plus 32 KiB of headers. A larger head, or more than 100 headers,
+/// gets a 431.
 const MAX_HEAD_BYTES: usize = MAX_TARGET_BYTES + (32 << 10);
 
-/// What hyper holds for a connection with short requests.
+/// Memory that hyper uses for a connection with small requests.
 const HYPER_BYTES: usize = 20 << 10;
 
-/// What a port answers.
+/// The service offered on a listener.
 #[derive(Debug)]
 pub(crate) enum PortService {
-    /// Clients.
+    /// The client API.
     Clients {
         app: Arc<App>,
         routes: TowerToHyperService<Router>,
         common_headers: CommonHeaders,
     },
-    /// Who asks for figures.
+    /// Metrics and health endpoints only.
     Metrics { routes: TowerToHyperService<Router> },
 }
 
@@ -156,7 +157,8 @@ impl PortService {
     }
 }
 
-/// Charges a body's bytes as they arrive, and a decoded copy of them. The routes bound its length.
+/// Charges a body's bytes to the memory budget as they arrive, doubled to cover the decoded copy. The
+/// handlers limit the body size.
 fn charge_body(body: Incoming, charge: Arc<Mutex<Charge>>) -> axum::body::Body {
     axum::body::Body::new(body.map_frame(move |frame| {
         let mut charge = charge.lock().unwrap_or_else(PoisonError::into_inner);
@@ -166,7 +168,7 @@ fn charge_body(body: Incoming, charge: Arc<Mutex<Charge>>) -> axum::body::Body {
     }))
 }
 
-/// Whether what is there is told by the replicated state, and not by this process alone.
+/// Whether the path serves replicated state rather than process-local information.
 fn serves_replicated_state(path: &[u8]) -> bool {
     let local = [
         "/health",
@@ -181,7 +183,7 @@ fn serves_replicated_state(path: &[u8]) -> bool {
     !local.iter().any(|local| path.starts_with(local.as_bytes()))
 }
 
-/// Serves a connection to its end.
+/// Serves a connection until it closes.
 pub(crate) async fn serve<S: Socket>(
     socket: S,
     state: Arc<ConnectionState>,
@@ -192,7 +194,7 @@ pub(crate) async fn serve<S: Socket>(
     let mut io = TrackedSocket::new(socket, state);
     let mut is_new = true;
     loop {
-        // Boxed so that its memory is free while a watch is open.
+        // Boxed so that the future's memory is freed while a watch is open.
         let response = match Box::pin(serve_fast_path(&mut io, port_service, shared, &mut phase)).await {
             NextStep::Close => return io.socket.try_close_notify(),
             NextStep::Stream(response) => response,
@@ -227,7 +229,7 @@ pub(crate) async fn serve<S: Socket>(
     }
 }
 
-/// Answers plain requests to keys, of which most connections have no others.
+/// Serves simple v2 key requests on the fast path. Most connections send nothing else.
 async fn serve_fast_path<S: Socket>(
     io: &mut TrackedSocket<S>,
     port_service: &PortService,
@@ -235,9 +237,9 @@ async fn serve_fast_path<S: Socket>(
     phase: &mut watch::Receiver<Phase>,
 ) -> NextStep {
     match port_service {
-        // Where every answer names the pages that may read it, hyper's side does so.
+        // If every response needs CORS headers, use hyper: the fast path does not add them.
         PortService::Clients { app, .. } if app.cors.origin(&HeaderMap::new()).is_some() => NextStep::Hyper,
-        // Nor does the short way look at the host.
+        // The fast path does not check the host whitelist either.
         PortService::Clients { app, .. } if !S::SECURE && app.host_whitelist.is_enabled() => NextStep::Hyper,
         PortService::Metrics { .. } => NextStep::Hyper,
         PortService::Clients {
@@ -246,7 +248,8 @@ async fn serve_fast_path<S: Socket>(
     }
 }
 
-/// Lets hyper answer requests, to the end of the connection or to an answer that stays open, which is given back.
+/// Serves requests with hyper until the connection closes or a streaming response starts, which is returned
+/// with the socket.
 async fn serve_with_hyper<S: Socket>(
     io: TrackedSocket<S>,
     port_service: &Arc<PortService>,
@@ -257,7 +260,7 @@ async fn serve_with_hyper<S: Socket>(
     let streaming_response = Mutex::new(None);
     let service = service_fn(|request: Request<Incoming>| {
         state.set_processing();
-        // At once: hyper looks for an end of the connection before it first polls what is below.
+        // Do this outside the future: hyper checks for EOF before polling the future for the first time.
         if request.body().is_end_stream() && !may_wait(&request) {
             state.defer_eof();
         }
@@ -277,9 +280,9 @@ async fn serve_with_hyper<S: Socket>(
         }
     });
     let mut connection = http1::Builder::new()
-        // Some old clients compare the names of headers as text.
+        // Some old clients compare header names case-sensitively.
         .title_case_headers(true)
-        // Our own pace has different limits for the first head and for the time between requests.
+        // We enforce our own timeouts, which differ for the first request's headers and for idle time between requests.
         .header_read_timeout(None)
         .max_header_size(MAX_HEAD_BYTES)
         .max_buf_size(MAX_BUFFER_BYTES)
@@ -306,7 +309,7 @@ async fn serve_with_hyper<S: Socket>(
                 }
             },
             changed = phase.wait_for(|phase| *phase > last_phase) => {
-                // Whoever served this port is gone: so is the connection.
+                // If the server handle was dropped, close the connection.
                 last_phase = changed.map_or(Phase::Aborted, |phase| *phase);
                 if last_phase == Phase::Aborted {
                     return None;
@@ -317,14 +320,14 @@ async fn serve_with_hyper<S: Socket>(
     };
     let parts = connection.into_parts();
     let mut io = parts.io.into_inner();
-    // The next requests may have come already. Bytes that the connection put back are before those not read yet.
+    // Pipelined requests may already be buffered. The bytes hyper returns precede those it has not read yet.
     let mut ahead = BytesMut::from(&parts.read_buf[..]);
     ahead.unsplit(std::mem::take(&mut io.read_ahead));
     io.read_ahead = ahead;
     Some((io, response))
 }
 
-/// The end of the connection as `None`; or an answer that stays open, once all before it is sent.
+/// Resolves to `None` when the connection closes, or to a streaming response once all earlier responses are sent.
 fn poll<C: Future<Output = hyper::Result<()>> + Unpin>(
     connection: &mut C,
     streaming_response: &Mutex<Option<ApiResponse>>,
@@ -346,20 +349,20 @@ fn poll<C: Future<Output = hyper::Result<()>> + Unpin>(
     }
 }
 
-/// Whether nothing but the answer is left of a request, and the connection goes on after it.
+/// Whether the response can be streamed without hyper: an HTTP/1.1 keep-alive request with no body.
 fn can_stream_without_hyper(request: &Request<Incoming>) -> bool {
     request.version() == Version::HTTP_11
         && request.body().is_end_stream()
         && !request.headers().contains_key(header::CONNECTION)
 }
 
-/// Whether the answer may take for as long as nothing happens: that of a watch, and of the modules with their queues.
+/// Whether the request may block indefinitely: a watch, or a request to the lock or leader module.
 fn may_wait(request: &Request<Incoming>) -> bool {
     let uri = request.uri();
     uri.query().is_some_and(|query| query.contains("wait")) || uri.path().starts_with("/mod/")
 }
 
-/// Only the connection's own task comes here.
+/// Uncontended: only the connection's own task takes this lock.
 fn lock(streaming_response: &Mutex<Option<ApiResponse>>) -> MutexGuard<'_, Option<ApiResponse>> {
     streaming_response.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,5 +1,5 @@
-//! Plain requests to `/v2/keys`, answered without hyper: read, parsed, carried out and written by one small loop. Whatever
-//! is not plain (see `head`) is left untouched in the buffer, and the connection goes on with hyper.
+//! Fast path for simple `/v2/keys` requests: one small loop reads, parses, executes and responds, without
+//! hyper. Any other request (see `head`) is left in the buffer, and hyper takes over the connection.
 
 pub(crate) mod head;
 
@@ -30,28 +30,28 @@ use tokio::sync::watch;
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout_at};
 
-/// The largest plain request, head and body; a larger one is hyper's. It bounds what an idle connection holds.
+/// Maximum fast-path request size, including the body; larger requests go to hyper. Limits an idle connection's memory.
 const MAX_REQUEST_BYTES: usize = 8 << 10;
-/// Room for the next bytes of a request; most requests come in one piece.
+/// Buffer space reserved per read; most requests arrive in a single read.
 const READ_BYTES: usize = 2 << 10;
-/// Answers to requests that came together are sent together, until they are this long.
+/// Responses to pipelined requests are batched up to this size.
 const MAX_BATCH_BYTES: usize = 64 << 10;
-/// Bytes of a long answer that are sent before other connections have their turn.
+/// Bytes of a large response to write before yielding to other connections.
 const WRITE_CHUNK_BYTES: usize = 256 << 10;
-/// Room that is kept from one answer to the next.
+/// Output buffer capacity retained between responses.
 const RETAINED_BUFFER_BYTES: usize = 4 << 10;
 
-/// How a connection goes on.
+/// What to do with a connection when the fast path returns.
 pub(crate) enum NextStep {
-    /// Not at all.
+    /// Close the connection.
     Close,
-    /// With hyper: the next request is in the buffer and was not looked at by anybody.
+    /// Hand over to hyper; the next request is still unconsumed in the buffer.
     Hyper,
-    /// With an answer that stays open.
+    /// Send a streaming response.
     Stream(ApiResponse),
 }
 
-/// What the beginning of every success has in common: the headers between the status line and the store's index.
+/// Pre-encoded headers shared by all successful responses, from after the status line up to the `X-Etcd-Index` value.
 #[derive(Debug)]
 pub(crate) struct CommonHeaders {
     headers: Vec<u8>,
@@ -66,10 +66,10 @@ impl CommonHeaders {
     }
 }
 
-/// Why the connection cannot go on: the client left, is too slow, or the node ends.
+/// The client disconnected or timed out, or the node is shutting down.
 struct ConnectionClosed;
 
-/// Answers plain requests for as long as only such come.
+/// Serves requests until one does not qualify for the fast path.
 pub(crate) async fn serve<S: Socket>(
     io: &mut TrackedSocket<S>,
     app: &App,
@@ -132,20 +132,20 @@ pub(crate) async fn serve<S: Socket>(
         }
         drop(request.1);
         if *connection.phase.borrow() > Phase::Open {
-            // Nobody needs to know more than that the connection ends here.
+            // Ignore flush errors: the connection is closing anyway.
             drop(connection.flush().await);
             return NextStep::Close;
         }
     }
 }
 
-/// What the buffer begins with.
+/// The result of parsing the start of the read buffer.
 enum Buffered {
-    /// A request, taken out of the buffer; what is held for its body is given back with the answer.
+    /// A complete request, consumed from the buffer. Its memory charge is released after the response.
     Request(Result<AuthorizedRequest, KeysError>, Charge),
-    /// The beginning of one; `true` if only its body lacks something.
+    /// An incomplete request; `true` if the headers are complete and only body bytes are missing.
     Partial(bool),
-    /// Something for hyper.
+    /// A request that hyper must handle.
     Other,
 }
 
@@ -153,7 +153,7 @@ struct Connection<'a, S> {
     io: &'a mut TrackedSocket<S>,
     shared: &'a Shared,
     phase: &'a mut watch::Receiver<Phase>,
-    /// Answers not sent yet.
+    /// Buffered responses.
     out: Vec<u8>,
     date: Date,
 }
@@ -183,7 +183,7 @@ impl<S: Socket> Connection<'_, S> {
                     let name = self.io.state.client_name();
                     auth::authorize_without_password(app, name.map(|name| &**name), key, request)
                 });
-                // A short request is a part of what its connection is charged.
+                // Small requests are covered by the connection's base memory charge.
                 (
                     authorized,
                     self.io
@@ -198,7 +198,7 @@ impl<S: Socket> Connection<'_, S> {
         Buffered::Request(request, reserved)
     }
 
-    /// Carries a request out; its answer waits to be sent, unless it stays open.
+    /// Executes a request and buffers its response. A streaming response is returned instead.
     async fn respond(
         &mut self,
         app: &App,
@@ -208,7 +208,7 @@ impl<S: Socket> Connection<'_, S> {
         let outcome = match authorized {
             Ok(authorized) => {
                 let waits = authorized.request.waits();
-                // What is answered at once needs no pace of its own.
+                // Requests that complete immediately do not need to update the timeout state.
                 if waits {
                     self.io.state.set_processing();
                 }
@@ -249,7 +249,7 @@ impl<S: Socket> Connection<'_, S> {
         Ok(None)
     }
 
-    /// Sends what waits.
+    /// Sends the buffered responses.
     async fn flush(&mut self) -> Result<(), ConnectionClosed> {
         let mut out = std::mem::take(&mut self.out);
         self.send(&out).await?;
@@ -261,7 +261,7 @@ impl<S: Socket> Connection<'_, S> {
 
     async fn send(&mut self, out: &[u8]) -> Result<(), ConnectionClosed> {
         let mut sent = 0;
-        // Where sending stood, and when it has to have gone on by enough.
+        // The offset at which writing stalled, and the deadline for making enough progress.
         let mut stall: Option<(usize, Instant, StalledResponse)> = None;
         loop {
             let step = if sent < out.len() {
@@ -326,7 +326,7 @@ fn parse_request(head: &RequestHead<'_>, key: &[u8], body: &[u8]) -> Result<Keys
     Ok(keys_parse::parse(&head.method, key, head.query, form)?)
 }
 
-/// Writes a success. A long body is given back: it is to follow by itself, not copied.
+/// Encodes a successful response. A large body is returned instead, to be sent separately without copying.
 fn write_success(
     out: &mut Vec<u8>,
     common_headers: &CommonHeaders,
@@ -357,7 +357,7 @@ fn write_success(
     None
 }
 
-/// An answer of any kind that is whole.
+/// Encodes any non-streaming response.
 fn write_response(out: &mut Vec<u8>, response: &ApiResponse, date: &str) {
     let Body::Full(body) = response.body() else { return };
     let status = response.status();
@@ -375,7 +375,7 @@ fn write_response(out: &mut Vec<u8>, response: &ApiResponse, date: &str) {
     out.extend_from_slice(body);
 }
 
-/// Writes the end of a head, before a body of this length.
+/// Writes `Content-Length`, `Date` and the blank line that ends the headers.
 fn finish_headers(out: &mut Vec<u8>, length: usize, date: &str) {
     out.extend_from_slice(b"\r\nContent-Length: ");
     json::number(out, length as u64);

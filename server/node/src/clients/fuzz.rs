@@ -1,8 +1,8 @@
-//! Paths, forms and whole requests that nobody meant, held against slow and simple readers of the same.
+//! Differential fuzzing of the path, form and request parsers against simple reference implementations.
 
 #![allow(
     clippy::unwrap_used,
-    reason = "the lint spares test functions, but not what they call"
+    reason = "the lint exempts test functions, but not their helpers"
 )]
 
 use crate::clients::fast_path::head::{self, Parsed, RequestHead};
@@ -54,7 +54,7 @@ const DICTIONARY: &[&[u8]] = &[
     b"\xc3\xa9",
 ];
 
-/// Whether each percent sign has its two digits.
+/// Whether every percent sign is followed by two hex digits.
 fn is_escaped(text: &[u8]) -> bool {
     (0..text.len()).filter(|at| text[*at] == b'%').all(|at| {
         let digits = text.get(at + 1..at + 3);
@@ -62,7 +62,7 @@ fn is_escaped(text: &[u8]) -> bool {
     })
 }
 
-/// Go's cleaning of a path, one rewriting at a time.
+/// Reference implementation of Go's path cleaning, applying one rewrite at a time.
 fn reference_clean(path: &[u8]) -> Vec<u8> {
     let slash = path.ends_with(b"/");
     let mut text = [b"/", path, b"/"].concat();
@@ -102,7 +102,7 @@ fn path_parser_matches_reference() {
             }
             ParsedPath::Redirect(to) => {
                 assert!(is_escaped(raw.as_bytes()) && clean != decoded);
-                // Whoever follows is not sent on again, and cannot be led to another line of the head.
+                // The redirect target must not redirect again or allow header injection.
                 assert!(to.bytes().all(|byte| byte.is_ascii_graphic()));
                 assert_eq!(path::parse(&to), ParsedPath::Clean(Cow::Borrowed(&clean[..])));
             }
@@ -110,7 +110,7 @@ fn path_parser_matches_reference() {
     }
 }
 
-/// Fields by name, the first of each; or what is wrong, as the first word of the message.
+/// Reference form parser. Returns the first value of each field, or the expected prefix of the error message.
 fn reference_form(body: Option<&[u8]>, query: &[u8]) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, &'static str> {
     let mut fields = BTreeMap::new();
     let whole = [body.unwrap_or_default(), b"&", query].concat();
@@ -183,7 +183,7 @@ fn form_parser_matches_reference() {
             (read, expected) => panic!("{read:?}, not {expected:?}"),
         }
     }
-    assert!(valid > rounds(ROUNDS) / 5, "only {valid} were right");
+    assert!(valid > rounds(ROUNDS) / 5, "only {valid} were valid");
 }
 
 #[test]
@@ -203,11 +203,11 @@ fn form_field_count_is_limited() {
     }
     assert!(
         form::parse(Some(&[b'&'; 5_000]), b"").is_ok(),
-        "nothing is no field"
+        "empty parts do not count as fields"
     );
 }
 
-/// What was understood has to say the same as the fields, and has to come back from the log.
+/// Checks that the parsed write matches the form fields and round-trips through the log encoding.
 fn check_write(kind: &Kind, fields: &BTreeMap<Vec<u8>, Vec<u8>>) {
     let command = Command::from(kind.clone());
     assert_eq!(Command::decode(&command.encode()).unwrap(), command);
@@ -327,10 +327,10 @@ fn content_type_parser_never_hangs_or_panics() {
     }
 }
 
-/// Method, target, length of the head, and the fields.
+/// Method, target, head length and headers.
 type ReferenceHead = (String, String, usize, Vec<(String, String)>);
 
-/// A head by splitting it at its lines; what a plain one may not have is not looked for.
+/// Reference request head parser that splits on lines and ignores the fast path's restrictions.
 fn reference_head(bytes: &[u8]) -> Option<ReferenceHead> {
     let end = bytes.windows(4).position(|window| window == b"\r\n\r\n")?;
     let text = str::from_utf8(&bytes[..end]).ok()?;
@@ -353,7 +353,7 @@ fn reference_head(bytes: &[u8]) -> Option<ReferenceHead> {
 }
 
 fn check_head(head: &RequestHead<'_>, input: &[u8]) {
-    let (method, target, length, headers) = reference_head(input).expect("a head that is not one was taken");
+    let (method, target, length, headers) = reference_head(input).expect("accepted an invalid request head");
     assert_eq!((head.method.as_str(), head.length), (&*method, length));
     let (path, query) = target.split_once('?').unwrap_or((&target, ""));
     assert_eq!((head.path, head.query), (path, query.as_bytes()));
@@ -370,7 +370,7 @@ fn check_head(head: &RequestHead<'_>, input: &[u8]) {
         "trailer",
         "authorization",
     ] {
-        assert_eq!(all(name), [""; 0], "{name} makes a request other than plain");
+        assert_eq!(all(name), [""; 0], "{name} must disable the fast path");
     }
     let lengths = all("content-length");
     assert!(lengths.len() < 2 && all("content-type").len() < 2);
@@ -439,10 +439,10 @@ fn head_parser_matches_reference() {
             }
             Parsed::Partial => {
                 let end = input.windows(4).any(|window| window == b"\r\n\r\n");
-                assert!(!end, "a head that is there was waited for");
+                assert!(!end, "a complete head was reported as partial");
             }
             Parsed::Other => {}
         }
     }
-    assert!(whole > rounds(ROUNDS) / 50, "only {whole} were plain");
+    assert!(whole > rounds(ROUNDS) / 50, "only {whole} took the fast path");
 }

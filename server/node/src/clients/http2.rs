@@ -1,6 +1,6 @@
-//! Connections that speak HTTP/2. They carry gRPC and nothing else.
+//! HTTP/2 connections, used only for gRPC.
 //!
-//! Pings of clients are always answered. The member sends none: TCP finds out when a client is gone.
+//! Client pings are always acknowledged. The member sends none and relies on TCP keepalive to detect dead clients.
 
 use crate::clients::listener::Phase;
 use crate::clients::stall::StallDetector;
@@ -19,7 +19,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// Whether a new connection speaks HTTP/2. None if it ends, or says nothing in time.
+/// Whether a new connection starts with the HTTP/2 preface. `None` if it closes or times out first.
 pub(crate) async fn detect_preface<S: Socket>(
     io: &mut TrackedSocket<S>,
     phase: &mut watch::Receiver<Phase>,
@@ -41,7 +41,7 @@ pub(crate) async fn detect_preface<S: Socket>(
     }
 }
 
-/// Serves a connection to its end. A member that ends says so by GOAWAY, and finishes the calls that have begun.
+/// Serves a connection until it closes. On shutdown, sends GOAWAY and finishes in-flight calls.
 pub(crate) async fn serve<S: Socket>(
     io: TrackedSocket<S>,
     app: &Arc<App>,

@@ -1,4 +1,4 @@
-//! Accepting clients, and the end of it.
+//! The accept loop for client connections, and graceful shutdown.
 
 use crate::address_limit::AddressLimit;
 use crate::budget::{Account, ConnectionClass};
@@ -18,31 +18,31 @@ use std::time::{Duration, Instant};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc, watch};
 
-/// Descriptors that connections leave to the log, to snapshots and to whatever else runs in this process; of few, half.
+/// File descriptors reserved for the WAL, snapshots and the rest of the process, capped at half of `RLIMIT_NOFILE`.
 const RESERVED_FDS: usize = 256;
 
-/// What a connection is charged before its first request.
+/// Base memory charge of a connection, before its first request.
 const CONNECTION_BYTES: usize = 6 << 10;
 const TLS_CONNECTION_BYTES: usize = 24 << 10;
-/// A client of which nothing is heard for so long is asked whether it is still there, so often and at such intervals. A watch
-/// may be silent for days; one whose machine is gone would hold its place for ever.
+/// TCP keepalive settings. A watch may be idle for days, so without probes a dead client would hold its
+/// connection slot forever.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 const KEEPALIVE_PROBES: u32 = 4;
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
-/// What was sent has to arrive within this time.
+/// How long sent data may remain unacknowledged.
 const TCP_USER_TIMEOUT_MS: u32 = 120_000;
-/// Pause after an accept that failed for want of descriptors or memory: some come free meanwhile.
+/// Backoff after `accept` fails for lack of file descriptors or memory.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// How often the log says that there is no place for more connections, at most.
+/// Minimum interval between connection limit warnings.
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What the log says no more often than [`WARN_INTERVAL`] allows.
+/// Rate-limits a warning to one per [`WARN_INTERVAL`].
 #[derive(Debug, Default)]
 struct WarningThrottle(Option<Instant>);
 
 impl WarningThrottle {
-    /// Whether it is time to say it again.
+    /// Whether the warning may be logged again.
     fn is_due(&mut self) -> bool {
         let due = self.0.is_none_or(|last| last.elapsed() >= WARN_INTERVAL);
         if due {
@@ -52,37 +52,37 @@ impl WarningThrottle {
     }
 }
 
-/// How far the end of serving has come.
+/// The server's shutdown phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Phase {
-    /// Not at all.
+    /// Serving normally.
     Open,
-    /// Connections end with the request they are at.
+    /// Connections close after their current request.
     Draining,
-    /// Connections end now.
+    /// Connections close immediately.
     Aborted,
 }
 
-/// A port that is served.
+/// Handle for shutting down a running server.
 #[derive(Debug)]
 pub(crate) struct ServerHandle {
     phase: watch::Sender<Phase>,
-    /// Closed when the last task that serves is gone.
+    /// Closed when the last server task exits.
     alive: mpsc::Receiver<()>,
 }
 
 impl ServerHandle {
-    /// No new connections; those there are end with the request they are at.
+    /// Stops accepting; existing connections close after their current request.
     pub(crate) fn drain(&self) {
         self.advance_phase(Phase::Draining);
     }
 
-    /// All connections end now.
+    /// Closes all connections immediately.
     pub(crate) fn abort(&self) {
         self.advance_phase(Phase::Aborted);
     }
 
-    /// Waits until nothing is served any more.
+    /// Waits until all server tasks have exited.
     pub(crate) async fn stopped(&mut self) {
         while self.alive.recv().await.is_some() {}
     }
@@ -96,7 +96,7 @@ impl ServerHandle {
     }
 }
 
-/// What every connection of a port shares.
+/// State shared by all connections of a server.
 struct Port {
     port_service: Arc<PortService>,
     shared: Arc<Shared>,
@@ -107,15 +107,15 @@ struct Port {
     alive: mpsc::Sender<()>,
 }
 
-/// How many connections a port may have. An accept that fails for want of descriptors is the smaller harm: a log that cannot
-/// begin its next segment ends the member.
+/// Caps the connection limit to keep file descriptors in reserve: failing to open the next WAL segment would
+/// be fatal for the member.
 fn connection_limit(max_connections: usize) -> usize {
     let files = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
     let files = files.map_or(usize::MAX, |files| usize::try_from(files).unwrap_or(usize::MAX));
     max_connections.min(files - RESERVED_FDS.min(files / 2))
 }
 
-/// Serves until it is told to end, no more than `most` connections at a time.
+/// Serves up to `max_connections` concurrent connections until shutdown.
 pub(crate) fn serve(
     listeners: Vec<BoundListener>,
     tls: Option<&Arc<Tls>>,
@@ -125,7 +125,7 @@ pub(crate) fn serve(
     max_connections: usize,
 ) -> ServerHandle {
     let (phase, watched) = watch::channel(Phase::Open);
-    // Nothing is ever sent: what counts is when all senders are gone.
+    // Nothing is sent on this channel; it only signals that all senders were dropped.
     let (alive_sender, alive) = mpsc::channel(1);
     let affordable = shared.budget.shares.connections / 4 * 3 / CONNECTION_BYTES;
     let port = Arc::new(Port {
@@ -146,7 +146,7 @@ pub(crate) fn serve(
     ServerHandle { phase, alive }
 }
 
-/// `port` goes last: the address is free when it has gone.
+/// `port` is dropped after the listener, so the address is free by the time shutdown completes.
 async fn accept_until_shutdown(port: Arc<Port>, listener: TcpListener, tls: Option<Arc<Tls>>) {
     let mut phase = port.phase.clone();
     tokio::select! {
@@ -159,14 +159,15 @@ async fn accept_until_shutdown(port: Arc<Port>, listener: TcpListener, tls: Opti
 async fn accept_loop(listener: &TcpListener, tls: Option<&Arc<Tls>>, port: &Arc<Port>) {
     let (mut limit_warning, mut address_warning) = (WarningThrottle::default(), WarningThrottle::default());
     loop {
-        // Taken before the accept: at the bound, connections wait in the kernel's queue. It is never closed.
+        // Acquire before accepting, so that excess connections wait in the listen backlog. The semaphore is
+        // never closed.
         let permit = match Arc::clone(&port.connection_slots).try_acquire_owned() {
             Ok(permit) => permit,
             Err(_) => {
                 if limit_warning.is_due() {
                     tracing::warn!(
                         connections = port.shared.metrics.connections.load(Ordering::Relaxed),
-                        "as many clients are connected as may be; more wait (--max-connections, --memory-budget, limit of open files)"
+                        "connection limit reached; new connections must wait (--max-connections, --memory-budget, open file limit)"
                     );
                 }
                 let Ok(permit) = Arc::clone(&port.connection_slots).acquire_owned().await else {
@@ -181,7 +182,7 @@ async fn accept_loop(listener: &TcpListener, tls: Option<&Arc<Tls>>, port: &Arc<
                     if address_warning.is_due() {
                         tracing::warn!(
                             address = %address.ip(),
-                            "connections are refused: this address has as many as it may (--max-connections-per-address)"
+                            "rejecting connections: per-address limit reached (--max-connections-per-address)"
                         );
                     }
                     Metrics::add(&port.shared.metrics.refused_connections, 1);
@@ -194,7 +195,7 @@ async fn accept_loop(listener: &TcpListener, tls: Option<&Arc<Tls>>, port: &Arc<
                 });
             }
             Err(error) => {
-                // A peer that left the queue costs nothing, all else needs time.
+                // `ECONNABORTED` can be retried immediately; other errors need a backoff.
                 if error.kind() != io::ErrorKind::ConnectionAborted {
                     tracing::warn!(%error, "accept failed");
                     tokio::time::sleep(ACCEPT_BACKOFF).await;
@@ -206,9 +207,9 @@ async fn accept_loop(listener: &TcpListener, tls: Option<&Arc<Tls>>, port: &Arc<
 
 async fn serve_connection(socket: TcpStream, tls: Option<&Arc<Tls>>, port: &Port) {
     let _alive = port.alive.clone();
-    // Answers are written whole: waiting for more to send would only delay them.
+    // Responses are written in full, so Nagle's algorithm would only add latency.
     if let Err(error) = socket.set_nodelay(true).and_then(|()| enable_keepalive(&socket)) {
-        tracing::debug!(%error, "client left");
+        tracing::debug!(%error, "client disconnected");
         return;
     }
     let connections = &port.shared.metrics.connections;
@@ -233,12 +234,12 @@ async fn serve_connection(socket: TcpStream, tls: Option<&Arc<Tls>>, port: &Port
 async fn serve_socket(socket: TcpStream, tls: Option<&Arc<Tls>>, port: &Port, account: &Arc<Account>) {
     match tls {
         None => serve_stream(socket, None, port, account).await,
-        // Boxed: plain connections need no room for it.
+        // Boxed so that the TLS state does not enlarge the future of plaintext connections.
         Some(tls) => Box::pin(serve_tls(socket, tls, port, account)).await,
     }
 }
 
-/// A handshake, and then requests; the handshake has a time of its own.
+/// Performs the TLS handshake, which has its own timeout, then serves requests.
 async fn serve_tls(socket: TcpStream, tls: &Arc<Tls>, port: &Port, account: &Arc<Account>) {
     let mut phase = port.phase.clone();
     let accepted = tokio::select! {
@@ -246,7 +247,7 @@ async fn serve_tls(socket: TcpStream, tls: &Arc<Tls>, port: &Port, account: &Arc
         accepted = tls.accept(socket) => accepted,
         _ = phase.wait_for(|phase| *phase > Phase::Open) => return,
     };
-    // Who was refused was told, as was the log.
+    // A failed handshake has already been reported to the client and logged.
     if let Ok(stream) = accepted {
         let client_name = tls::client_name(&stream);
         if client_name.is_some() {
@@ -274,7 +275,7 @@ async fn serve_stream<S: Socket>(
     .await;
 }
 
-/// Lets the kernel find out that a client is gone without a word.
+/// Enables TCP keepalive and `TCP_USER_TIMEOUT` to detect dead clients.
 fn enable_keepalive(socket: &TcpStream) -> io::Result<()> {
     use rustix::net::sockopt;
     sockopt::set_socket_keepalive(socket, true)?;

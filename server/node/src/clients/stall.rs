@@ -1,6 +1,6 @@
-//! Answers of gRPC that their client does not take count against the bound of [`crate::waiting`].
+//! gRPC responses that the client is not reading count against the backlog limit in [`crate::waiting`].
 //!
-//! They count only once they have stood still for a while: an event of 1 MiB waits for each of its watchers for a moment.
+//! They count only after stalling for a while, because a 1 MiB event is briefly queued for every watcher.
 
 use crate::backlog::{Backlog, StalledResponse};
 use crate::http::timeouts::STALL_TIMEOUT_MS;
@@ -12,10 +12,10 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::time::{Sleep, sleep};
 
-/// Between two looks. An answer of which nothing was sent between them stands still.
+/// A response that makes no progress between two checks is considered stalled.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// After so many looks the connection is closed, as one of HTTP/1 would be.
+/// The connection is closed after this many checks without progress, matching the HTTP/1 timeout.
 const MAX_STALLED_CHECKS: u64 = STALL_TIMEOUT_MS / 1_000 / CHECK_INTERVAL.as_secs();
 
 #[derive(Default)]
@@ -25,7 +25,7 @@ pub(super) struct StallDetector {
 }
 
 impl StallDetector {
-    /// Ready when the connection is to be cut: it has timed out, or has to make room for others.
+    /// Ready when the connection must be closed because it timed out or was evicted from the backlog.
     pub(super) fn poll<I, S: Service>(
         &mut self,
         connection: &mut Connection<I, S>,

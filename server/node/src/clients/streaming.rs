@@ -1,5 +1,5 @@
-//! Answers that stay open, sent without hyper: an idle watch then costs no buffers, of which hyper keeps some 16 KiB for each
-//! connection. Only plain requests come here (HTTP/1.1, no body, to be kept alive); hyper sends the rest as well.
+//! Streaming responses, sent without hyper so that an idle watch does not hold hyper's buffers (about 16 KiB
+//! per connection). Used only for HTTP/1.1 keep-alive requests with no body; hyper streams the others.
 
 use crate::clients::listener::Phase;
 use crate::http::date::Date;
@@ -21,20 +21,20 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-/// Bytes of later requests that are taken while an answer is open. A client that sends more is not read from until the
-/// answer ends, and its leaving goes unnoticed until something is sent to it.
+/// Limit on pipelined request bytes buffered during a streaming response. Beyond it, reading pauses until the
+/// response ends, and a disconnect is only detected on the next write.
 const MAX_READ_AHEAD_BYTES: usize = 8 << 10;
 
-/// Lines that came together are sent together, until they are this long.
+/// Event lines are batched into one write up to this size.
 const MAX_BATCH_BYTES: usize = 64 << 10;
 
-/// A longer line is not copied for each of its watchers.
+/// Longer event lines are shared between watchers instead of copied.
 const MAX_COPIED_BYTES: usize = 16 << 10;
 
-/// What the runtime's timers can tell apart; a shorter wait would become as long.
+/// Tokio's timer resolution; shorter sleeps would be rounded up.
 const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
 
-/// Sends an answer to its end. An error means that the connection is of no use any more.
+/// Sends a streaming response to completion. After an error the connection is unusable.
 pub(crate) async fn send<S: Socket>(
     io: &mut TrackedSocket<S>,
     shared: &Shared,
@@ -65,12 +65,12 @@ pub(crate) async fn send<S: Socket>(
             biased;
             line = next(&mut body) => line?,
             error = disconnected(io) => return Err(error),
-            // The answer itself ends in order when the node does.
+            // On graceful shutdown, the response body ends cleanly by itself.
             _ = phase.wait_for(|phase| *phase == Phase::Aborted) => return Err(io::ErrorKind::ConnectionAborted.into()),
         };
         if let Some(line) = line {
             long = add_line(&mut out, line);
-            // An end of the node in between is seen at the next turn, a client that left by the send.
+            // A shutdown during batching is detected in the next iteration, and a disconnect by the write.
             let gathering = fill_batch(&mut body, &mut out, &mut long);
             if next_send > Instant::now() {
                 timeout_at(next_send, gathering).await.unwrap_or(Ok(()))?;
@@ -90,7 +90,7 @@ pub(crate) async fn send<S: Socket>(
     }
 }
 
-/// Adds lines for as long as it is let, or until there is enough to send.
+/// Appends event lines until the batch is full or the future is cancelled.
 async fn fill_batch(body: &mut Body, out: &mut Vec<u8>, long: &mut Option<Bytes>) -> io::Result<()> {
     while long.is_none() && out.len() < MAX_BATCH_BYTES && !body.is_end_stream() {
         match next(body).await? {
@@ -101,7 +101,7 @@ async fn fill_batch(body: &mut Body, out: &mut Vec<u8>, long: &mut Option<Bytes>
     Ok(())
 }
 
-/// Goes as far as it gets without waiting.
+/// Polls the future once, treating `Pending` as success.
 async fn poll_once(gathering: impl Future<Output = io::Result<()>>) -> io::Result<()> {
     let mut gathering = std::pin::pin!(gathering);
     poll_fn(|context| match gathering.as_mut().poll(context) {
@@ -117,7 +117,7 @@ async fn next(body: &mut Body) -> io::Result<Option<Bytes>> {
     Ok(frame.and_then(|frame| frame.into_data().ok()))
 }
 
-/// Resolves when the client has left. What it sends meanwhile is kept for later.
+/// Resolves when the client disconnects. Data received meanwhile is buffered.
 async fn disconnected<S: Socket>(io: &mut TrackedSocket<S>) -> io::Error {
     loop {
         if io.read_ahead.len() >= MAX_READ_AHEAD_BYTES {
@@ -162,7 +162,8 @@ async fn write<S: Socket>(
     })
 }
 
-/// Adds a line as a chunk. Of a long line it adds only the length, and returns it: that is sent without a copy.
+/// Appends a line as an HTTP chunk. For a long line, appends only the chunk size and returns the line to be
+/// sent without copying.
 fn add_line(out: &mut Vec<u8>, line: Bytes) -> Option<Bytes> {
     if line.len() <= MAX_COPIED_BYTES {
         chunk(out, &line);
@@ -192,7 +193,7 @@ fn head(headers: &HeaderMap) -> Vec<u8> {
     out
 }
 
-/// Some old clients compare the names of headers as text.
+/// Some old clients compare header names case-sensitively.
 pub(crate) fn title_case(out: &mut Vec<u8>, name: &HeaderName) {
     let mut first = true;
     for letter in name.as_str().bytes() {

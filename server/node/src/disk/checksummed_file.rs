@@ -1,12 +1,11 @@
-//! Small text files that guard themselves: a first line with name and version, lines, and a last line with a checksum.
+//! Small checksummed text files: a header line with format name and version, key-value lines, and a final CRC line.
 
 use crate::disk::error::{DiskError, corrupt};
 use crate::disk::files;
 use std::fmt::Display;
 use std::path::Path;
 
-/// The largest file that is read: the files of a snapshot are few and the members of a cluster too, so this is far above
-/// what is written.
+/// Read size limit, far above any real file: snapshots have few files and clusters few members.
 const MAX_FILE_BYTES: u64 = 2 << 20;
 
 /// A file being written.
@@ -26,14 +25,14 @@ impl ChecksummedFile {
         self
     }
 
-    /// Writes it durably, whole or not at all.
+    /// Writes the file atomically and durably.
     pub(super) fn write(self, path: &Path) -> Result<(), DiskError> {
         let crc = crc32c::crc32c(self.text.as_bytes());
         files::write_atomic(path, format!("{}crc {crc:08x}\n", self.text).as_bytes())
     }
 }
 
-/// The lines of a file between the first and the last, as word and rest. An unknown version is told from damage.
+/// Returns the key-value lines between the header and the checksum. Distinguishes an unknown version from corruption.
 pub(super) fn read(path: &Path, name: &str, version: u64) -> Result<Vec<(String, String)>, DiskError> {
     let bytes = files::read_limited(path, MAX_FILE_BYTES)?;
     let damaged = |reason| corrupt(path, 0, reason);

@@ -1,13 +1,13 @@
-//! The file `claimed`: another cluster takes this member for one of its own, so it serves no client.
+//! The `claimed` marker file: another cluster claims this member as its own, so the member serves no clients.
 
 use crate::disk::error::DiskError;
 use crate::disk::files;
 use std::path::{Path, PathBuf};
 
-/// What is kept of it: the words that tell how the member is mended.
+/// Size limit for the marker file, which holds the repair instructions.
 const MAX_TEXT_BYTES: u64 = 64 << 10;
 
-/// Whether that is noted for the next start, too.
+/// Persists another cluster's claim on this member across restarts.
 #[derive(Debug)]
 pub(crate) struct ClaimMarker {
     path: PathBuf,
@@ -18,12 +18,12 @@ impl ClaimMarker {
         ClaimMarker { path }
     }
 
-    /// Where it is: whoever deletes it lets the member serve clients again.
+    /// The marker's path. Deleting the file lets the member serve clients again.
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// What an earlier life has noted; none if there is nothing.
+    /// The text written by a previous run, or `None` if there is no marker.
     pub(crate) fn read(&self) -> Option<String> {
         let text = || files::read_limited(&self.path, MAX_TEXT_BYTES).unwrap_or_default();
         self.path
@@ -31,12 +31,12 @@ impl ClaimMarker {
             .then(|| String::from_utf8_lossy(&text()).into_owned())
     }
 
-    /// Blocks.
+    /// Writes the marker file. Blocks.
     pub(crate) fn write(&self, text: &str) -> Result<(), DiskError> {
         files::write_atomic(&self.path, text.as_bytes())
     }
 
-    /// Blocks.
+    /// Removes the marker file. Blocks.
     pub(crate) fn remove(&self) -> Result<(), DiskError> {
         files::remove_file(&self.path)
     }

@@ -1,17 +1,17 @@
-//! Why something durable cannot be opened, read or written.
+//! Durable storage errors.
 
 use berth_replica::wal::WalError;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Why something durable cannot be opened, read or written. After an error of a write the process has to end: what the
-/// kernel could not write it may have dropped, so that trying again would report as durable what is not.
+/// Failure to open, read or write durable storage. After a write error the process must exit: the kernel may
+/// have dropped the dirty pages, so a retry could report lost data as durable.
 #[derive(Debug, thiserror::Error)]
 pub enum DiskError {
-    /// Another process has it open.
+    /// Another process has locked the data directory.
     #[error("data directory {} is in use by {holder}", path.display())]
     InUse {
-        /// That process, as far as it is known.
+        /// The process holding the lock, if known.
         holder: String,
         /// The data directory.
         path: PathBuf,
@@ -21,83 +21,83 @@ pub enum DiskError {
     Version {
         /// The file.
         path: PathBuf,
-        /// The version it names.
+        /// The file's format version.
         found: u64,
-        /// The only version that is read.
+        /// The only supported version.
         known: u64,
     },
-    /// A whole record of a kind (or with flags) that this version does not know.
+    /// An intact record whose kind or flags this version does not support.
     #[error("{} holds at byte {offset} a record of the unknown kind {kind}, written by a newer version", path.display())]
     Record {
         /// The log segment.
         path: PathBuf,
-        /// Where the record begins.
+        /// The record's byte offset.
         offset: u64,
-        /// Its kind.
+        /// The record kind.
         kind: u32,
     },
-    /// The bytes are not those that were written.
+    /// The data is corrupt.
     #[error("{} is damaged at byte {offset}: {reason}", path.display())]
     Corrupt {
         /// The file or directory.
         path: PathBuf,
-        /// Where the damage was noticed.
+        /// The byte offset at which the corruption was detected.
         offset: u64,
-        /// What is wrong.
+        /// A description of the corruption.
         reason: &'static str,
     },
-    /// The system refused.
+    /// A system call failed.
     #[error("cannot {action} {}", path.display())]
     Io {
         /// The file or directory.
         path: PathBuf,
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
-        /// The system's answer.
+        /// The OS error.
         source: io::Error,
     },
-    /// The database of a snapshot refused.
+    /// A snapshot's sled database failed.
     #[error("database {} failed", path.display())]
     Engine {
-        /// Its directory.
+        /// The database directory.
         path: PathBuf,
-        /// Its answer.
+        /// The sled error.
         source: sled::Error,
     },
-    /// The chunks of a snapshot are not a state.
+    /// A snapshot's chunks cannot be decoded.
     #[error("snapshot {} cannot be read", path.display())]
     Snapshot {
-        /// Its directory.
+        /// The snapshot directory.
         path: PathBuf,
-        /// Why.
+        /// The decoding error.
         source: berth_store::SnapshotError,
     },
     /// The disk is full.
-    #[error("no room on the disk for {}", path.display())]
+    #[error("not enough disk space for {}", path.display())]
     NoSpace {
-        /// What should have been written.
+        /// The path being written.
         path: PathBuf,
     },
-    /// An entry that could not be read back.
+    /// A log entry too large to be read back.
     #[error("log entry {index} has {bytes} bytes, more than {limit}")]
     TooLarge {
-        /// Its index.
+        /// The entry's index.
         index: u64,
-        /// Its encoded size.
+        /// The entry's encoded size.
         bytes: usize,
-        /// The limit.
+        /// The maximum entry size.
         limit: usize,
     },
-    /// Entries that do not follow on what the log holds.
+    /// The new entries are not contiguous with the log.
     #[error("log entry {found} does not follow on entry {after}")]
     Gap {
-        /// The last entry of the log.
+        /// The log's last index.
         after: u64,
-        /// The first that was to be written.
+        /// The index of the first new entry.
         found: u64,
     },
     /// An earlier write failed; nothing more is written.
-    #[error("the durable log stopped at an earlier error")]
+    #[error("the WAL is stopped after an earlier error")]
     Stopped,
 }
 
@@ -117,7 +117,7 @@ impl From<WalError> for DiskError {
     }
 }
 
-/// The error of a system call; a full disk has a variant of its own because it can pass.
+/// Converts an I/O error. A full disk gets its own variant because it may be temporary.
 pub(super) fn io_error(path: &Path, action: &'static str) -> impl Fn(io::Error) -> DiskError {
     move |source| {
         let path = path.to_path_buf();
@@ -132,7 +132,7 @@ pub(super) fn io_error(path: &Path, action: &'static str) -> impl Fn(io::Error) 
     }
 }
 
-/// Damage found in a file.
+/// Creates a corruption error.
 pub(super) fn corrupt(path: &Path, offset: usize, reason: &'static str) -> DiskError {
     DiskError::Corrupt {
         path: path.to_path_buf(),

@@ -1,4 +1,4 @@
-//! Small steps on files and directories, each made durable before it returns.
+//! File and directory operations for durable storage.
 
 use crate::disk::error::{DiskError, corrupt, io_error};
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -6,10 +6,10 @@ use std::io::{ErrorKind, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-/// Zeros are written in pieces of this size: large enough to be cheap, small beside a segment.
+/// Chunk size for writing zeros: large enough to be efficient, small relative to a segment.
 const IO_CHUNK_BYTES: usize = 256 << 10;
 
-/// Makes a directory that only its owner may enter; its parents too when they are missing.
+/// Creates a directory and any missing parents with mode 0700.
 pub(super) fn create_dir(path: &Path) -> Result<(), DiskError> {
     if path.is_dir() {
         return Ok(());
@@ -20,11 +20,11 @@ pub(super) fn create_dir(path: &Path) -> Result<(), DiskError> {
     DirBuilder::new()
         .mode(0o700)
         .create(path)
-        .map_err(io_error(path, "make"))?;
+        .map_err(io_error(path, "create"))?;
     sync_dir(parent_of(path))
 }
 
-/// The directory in which something stands.
+/// The parent directory, or `.` for a bare file name.
 pub(super) fn parent_of(path: &Path) -> &Path {
     match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
@@ -32,13 +32,13 @@ pub(super) fn parent_of(path: &Path) -> &Path {
     }
 }
 
-/// Makes the names in a directory durable.
+/// Fsyncs a directory to make its entries durable.
 pub(super) fn sync_dir(path: &Path) -> Result<(), DiskError> {
     let dir = File::open(path).map_err(io_error(path, "open"))?;
     dir.sync_all().map_err(io_error(path, "sync"))
 }
 
-/// Makes every file and directory below a directory, and itself, durable.
+/// Fsyncs a directory tree recursively.
 pub(super) fn sync_tree(path: &Path) -> Result<(), DiskError> {
     for inner in list(path)? {
         if inner.is_dir() {
@@ -51,7 +51,7 @@ pub(super) fn sync_tree(path: &Path) -> Result<(), DiskError> {
     sync_dir(path)
 }
 
-/// What stands in a directory, in the order of names.
+/// The entries of a directory, sorted by name.
 pub(super) fn list(path: &Path) -> Result<Vec<PathBuf>, DiskError> {
     let mut paths = Vec::new();
     for entry in fs::read_dir(path).map_err(io_error(path, "list"))? {
@@ -61,7 +61,7 @@ pub(super) fn list(path: &Path) -> Result<Vec<PathBuf>, DiskError> {
     Ok(paths)
 }
 
-/// A new file for reading and writing; one of that name is emptied.
+/// Creates or truncates a file and opens it for reading and writing.
 pub(super) fn create(path: &Path) -> Result<File, DiskError> {
     OpenOptions::new()
         .read(true)
@@ -70,20 +70,20 @@ pub(super) fn create(path: &Path) -> Result<File, DiskError> {
         .truncate(true)
         .mode(0o600)
         .open(path)
-        .map_err(io_error(path, "make"))
+        .map_err(io_error(path, "create"))
 }
 
-/// Has an empty file overwritten where it stands. File systems that copy on write (btrfs) need new room for each write
-/// otherwise, which a full disk does not have; the others know no such setting.
+/// Sets `NOCOW` on an empty file. Otherwise copy-on-write filesystems (btrfs) need new space for each
+/// overwrite, which fails on a full disk. Other filesystems do not support the flag.
 pub(super) fn disable_copy_on_write(file: &File, path: &Path) {
     let set = rustix::fs::ioctl_getflags(file)
         .and_then(|flags| rustix::fs::ioctl_setflags(file, flags | rustix::fs::IFlags::NOCOW));
     if let Err(error) = set {
-        tracing::trace!(%error, path = %path.display(), "written as its file system does it");
+        tracing::trace!(%error, path = %path.display(), "cannot disable copy-on-write");
     }
 }
 
-/// A file that is there, for reading and writing.
+/// Opens an existing file for reading and writing.
 pub(super) fn open(path: &Path) -> Result<File, DiskError> {
     OpenOptions::new()
         .read(true)
@@ -92,22 +92,22 @@ pub(super) fn open(path: &Path) -> Result<File, DiskError> {
         .map_err(io_error(path, "open"))
 }
 
-/// Writes a small file so that either the whole of it is there or none.
+/// Writes a small file atomically and durably.
 pub(super) fn write_atomic(path: &Path, bytes: &[u8]) -> Result<(), DiskError> {
     let temp_path = path.with_extension("tmp");
     let mut file = create(&temp_path)?;
     file.write_all(bytes).map_err(io_error(&temp_path, "write"))?;
     file.sync_all().map_err(io_error(&temp_path, "sync"))?;
-    fs::rename(&temp_path, path).map_err(io_error(path, "name"))?;
+    fs::rename(&temp_path, path).map_err(io_error(path, "rename to"))?;
     sync_dir(parent_of(path))
 }
 
-/// The bytes of a file of at most `limit` bytes; a larger one is damage.
+/// Reads a file. A file larger than `limit` is treated as corrupt.
 pub(super) fn read_limited(path: &Path, limit: u64) -> Result<Vec<u8>, DiskError> {
     let file = File::open(path).map_err(io_error(path, "open"))?;
     let length = file.metadata().map_err(io_error(path, "read"))?.len();
     if length > limit {
-        return Err(corrupt(path, 0, "the file is larger than any that is written"));
+        return Err(corrupt(path, 0, "file exceeds the size limit"));
     }
     let mut bytes = Vec::with_capacity(usize::try_from(length).unwrap_or(0));
     let read = file.take(limit).read_to_end(&mut bytes);
@@ -115,7 +115,7 @@ pub(super) fn read_limited(path: &Path, limit: u64) -> Result<Vec<u8>, DiskError
     Ok(bytes)
 }
 
-/// Length and CRC-32C of a file, read piece by piece.
+/// Length and CRC-32C of a file, read in chunks.
 pub(super) fn checksum(path: &Path) -> Result<(u64, u32), DiskError> {
     let mut file = File::open(path).map_err(io_error(path, "open"))?;
     let mut chunk = vec![0; IO_CHUNK_BYTES];
@@ -133,7 +133,7 @@ pub(super) fn checksum(path: &Path) -> Result<(u64, u32), DiskError> {
     }
 }
 
-/// Overwrites a range of a file with zeros, or adds them at its end. Not yet durable.
+/// Writes zeros over a range of a file, extending it if necessary. Does not sync.
 pub(super) fn write_zeros(file: &File, path: &Path, from: u64, to: u64) -> Result<(), DiskError> {
     let zeros = vec![0; IO_CHUNK_BYTES];
     let mut at = from;
@@ -146,15 +146,15 @@ pub(super) fn write_zeros(file: &File, path: &Path, from: u64, to: u64) -> Resul
     Ok(())
 }
 
-/// Gives the memory back in which the kernel keeps a file, if the file is there.
+/// Evicts a file from the page cache, if it exists.
 pub(super) fn drop_page_cache(path: &Path) {
     let advise = |file| Ok(rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed)?);
     if let Err(error) = File::open(path).and_then(advise) {
-        tracing::trace!(%error, path = %path.display(), "left in the page cache");
+        tracing::trace!(%error, path = %path.display(), "cannot drop the page cache");
     }
 }
 
-/// Removes a file if it is there.
+/// Removes a file if it exists.
 pub(super) fn remove_file(path: &Path) -> Result<(), DiskError> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(io_error(path, "remove")(error)),
@@ -162,7 +162,7 @@ pub(super) fn remove_file(path: &Path) -> Result<(), DiskError> {
     }
 }
 
-/// Removes a directory with all below.
+/// Removes a directory recursively, if it exists.
 pub(super) fn remove_tree(path: &Path) -> Result<(), DiskError> {
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(io_error(path, "remove")(error)),
@@ -170,10 +170,11 @@ pub(super) fn remove_tree(path: &Path) -> Result<(), DiskError> {
     }
 }
 
-/// Bytes that may still be written on the file system that holds `path`.
+/// Available bytes on the filesystem that contains `path`.
 pub(super) fn free_bytes(path: &Path) -> Result<u64, DiskError> {
-    let stats = rustix::fs::statvfs(path).map_err(|error| io_error(path, "ask for room at")(error.into()))?;
-    // ramfs, and some file systems on the network: it is found out by writing.
+    let stats =
+        rustix::fs::statvfs(path).map_err(|error| io_error(path, "query free space at")(error.into()))?;
+    // ramfs and some network filesystems report no size, so only a failed write shows that they are full.
     if stats.f_blocks == 0 {
         return Ok(u64::MAX);
     }

@@ -1,5 +1,4 @@
-//! Who this member is: the file `member` of a data directory, which also names the version of the directory's layout, and
-//! with whom it formed the cluster.
+//! The data directory's `member` file: the member's identity, the layout version, and the initial cluster members.
 
 use crate::disk::checksummed_file::{self, ChecksummedFile};
 use crate::disk::error::{DiskError, corrupt};
@@ -8,51 +7,52 @@ use berth_replica::Member;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 
-/// How a data directory is laid out. Another number is refused.
+/// Data directory layout version. Unknown versions are rejected.
 const LAYOUT_VERSION: u64 = 1;
 
-/// The same with founders. A program that does not know of them would take the member for alone: it must not read this.
+/// Layout version with initial members. Older binaries must reject it, since they would assume a single-member cluster.
 const INITIAL_MEMBERS_VERSION: u64 = 2;
 
-/// The same of a member that joined a cluster, to which the founders are only those it knew then.
+/// Layout version for a member that joined an existing cluster. Its initial members are those known at join time.
 const JOINED_VERSION: u64 = 3;
 
 const NAME: &str = "berth-data";
 
-/// Who this member is; made at the first start, the same ever after.
+/// The member and cluster IDs, assigned on first start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Identity {
-    /// This member; not 0.
+    /// The member ID; nonzero.
     pub(crate) member: u64,
-    /// Its cluster; not 0.
+    /// The cluster ID; nonzero.
     pub(crate) cluster: u64,
 }
 
-/// How this member came to be.
+/// How this member was bootstrapped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MemberOrigin {
     pub(crate) identity: Identity,
-    /// Drawn with the data directory: a member that lost its data has another one.
+    /// Random ID generated with the data directory. It changes if the member loses its data.
     pub(crate) data_dir_id: u64,
-    /// Those it formed the cluster with, itself among them; none if it was alone. If it joined, those that it knew then.
+    /// The initial members, including this one; empty for a single-member cluster. After a join, the members
+    /// known at that time.
     pub(crate) initial_members: Vec<Member>,
-    /// It was added to a cluster that was there.
+    /// Whether the member joined an existing cluster.
     pub(crate) joined: bool,
-    /// What the cluster's forming was given to tell it from others, as far as this member knows.
+    /// The initial cluster token, if known.
     pub(crate) token: Option<String>,
 }
 
-/// What a first start makes.
+/// Parameters for creating a member on first start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct NewMember {
-    /// None: one drawn at random.
+    /// `None` generates a random identity.
     pub(crate) identity: Option<Identity>,
     pub(crate) initial_members: Vec<Member>,
     pub(crate) joins: bool,
     pub(crate) token: Option<String>,
 }
 
-/// A founder in the file.
+/// An initial member as stored in the `member` file.
 #[derive(Serialize, Deserialize)]
 struct InitialMemberRecord {
     id: u64,
@@ -61,7 +61,7 @@ struct InitialMemberRecord {
 }
 
 impl MemberOrigin {
-    /// What the file says; none when it is not there.
+    /// Reads the `member` file; `None` if it does not exist.
     pub(super) fn read(path: &Path) -> Result<Option<MemberOrigin>, DiskError> {
         if !path.exists() {
             return Ok(None);
@@ -78,7 +78,7 @@ impl MemberOrigin {
             line.and_then(|(_, hex)| u64::from_str_radix(hex, 16).ok())
                 .filter(|number| *number != 0)
         };
-        let missing = || corrupt(path, 0, "a number is missing");
+        let missing = || corrupt(path, 0, "missing member or cluster ID");
         let identity = Identity {
             member: number("member").ok_or_else(missing)?,
             cluster: number("cluster").ok_or_else(missing)?,
@@ -86,7 +86,7 @@ impl MemberOrigin {
         let initial_members = lines.iter().filter(|(key, _)| key == "founder");
         let initial_members = initial_members.map(|(_, line)| {
             let founder: InitialMemberRecord =
-                serde_json::from_str(line).map_err(|_| corrupt(path, 0, "a founder cannot be read"))?;
+                serde_json::from_str(line).map_err(|_| corrupt(path, 0, "invalid initial member"))?;
             Ok(Member {
                 id: founder.id,
                 name: founder.name,
@@ -96,7 +96,7 @@ impl MemberOrigin {
         });
         Ok(Some(MemberOrigin {
             identity,
-            // Directories of earlier versions have none, and are known by this one.
+            // Older data directories have no ID of their own, so use the cluster ID.
             data_dir_id: number("birth").unwrap_or(identity.cluster),
             initial_members: initial_members.collect::<Result<_, DiskError>>()?,
             joined: lines.iter().any(|(key, _)| key == "joined"),
@@ -107,7 +107,7 @@ impl MemberOrigin {
         }))
     }
 
-    /// A new one, durable.
+    /// Creates the member's identity and persists it.
     pub(super) fn create(path: &Path, new_member: &NewMember) -> Result<MemberOrigin, DiskError> {
         let identity = match new_member.identity {
             Some(identity) => identity,
@@ -134,7 +134,7 @@ impl MemberOrigin {
                 name: member.name.clone(),
                 peer_urls: member.peer_urls.clone(),
             };
-            // Numbers and strings can always be written, and without line breaks.
+            // Serializing numbers and strings cannot fail and produces no line breaks.
             document = document.line("founder", serde_json::to_string(&founder).unwrap_or_default());
         }
         if new_member.joins {

@@ -1,7 +1,7 @@
-//! The other members that were ever met, and which data directory each had: the file `acquaintances`.
+//! The `acquaintances` file: the data directory ID of every peer seen so far.
 //!
-//! A member votes and acknowledges by what its data directory holds. One that comes back with an empty directory under its old
-//! name does not know what it promised, so whoever met it before must not listen to it any more.
+//! A member that returns with its old ID but an empty data directory has forgotten its votes and
+//! acknowledgements, so peers that knew it must reject it.
 
 use crate::disk::checksummed_file::{self, ChecksummedFile};
 use crate::disk::error::DiskError;
@@ -11,27 +11,27 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 const NAME: &str = "berth-acquaintances";
 
-/// How the file is laid out. Another number is refused.
+/// File format version. Unknown versions are rejected.
 const VERSION: u64 = 1;
 
-/// More members than any cluster ever has; no further ones are met.
+/// Far more members than any cluster has; further peers are rejected.
 const MAX_KNOWN_PEERS: usize = 4_096;
 
-/// Callers that are no members as far as is known here, and may be soon: whoever reaches the port can call itself anything, so
-/// these are only kept in memory, and all are forgotten where one more comes.
+/// Limit on tracked peers that are not (yet) members. Anyone who can reach the port can claim any ID, so
+/// these are kept only in memory and all dropped on overflow.
 const MAX_NON_MEMBERS: usize = 64;
 
-/// Who was met.
+/// The peers seen so far and their data directory IDs.
 #[derive(Debug)]
 pub(crate) struct KnownPeers {
     path: PathBuf,
     peers: Mutex<PeerTable>,
 }
 
-/// The birth of each by its id.
+/// Maps member IDs to data directory IDs.
 #[derive(Debug, Default)]
 struct PeerTable {
-    /// As in the file.
+    /// Mirrors the file on disk.
     members: BTreeMap<u64, u64>,
     non_members: BTreeMap<u64, u64>,
 }
@@ -61,12 +61,13 @@ impl KnownPeers {
         self.peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether no member was ever met.
+    /// Whether no member has been recorded yet.
     pub(crate) fn is_empty(&self) -> bool {
         self.lock().members.is_empty()
     }
 
-    /// Whether this caller, which is no member as far as is known, is the one that is known, or the first of its name.
+    /// Checks a non-member's data directory ID against the recorded one. The first ID seen is accepted and
+    /// kept in memory.
     pub(crate) fn verify_non_member(&self, id: u64, data_dir_id: u64) -> bool {
         let mut peers = self.lock();
         if let Some(known) = peers.members.get(&id).or_else(|| peers.non_members.get(&id)) {
@@ -79,7 +80,7 @@ impl KnownPeers {
         true
     }
 
-    /// Those of the members that were met when they were none, with their births.
+    /// Those of `members` that are still recorded as non-members, with their data directory IDs.
     pub(crate) fn unpersisted_members(&self, members: &[u64]) -> Vec<(u64, u64)> {
         let peers = self.lock();
         let known = members
@@ -88,7 +89,8 @@ impl KnownPeers {
         known.collect()
     }
 
-    /// Whether this is the one that is known, or the first of its name; it is known durably then. Blocks in that case.
+    /// Checks a member's data directory ID against the recorded one. The first ID seen is accepted and
+    /// persisted, which blocks.
     pub(crate) fn verify_member(&self, id: u64, data_dir_id: u64) -> Result<bool, DiskError> {
         let mut peers = self.lock();
         if let Some(known) = peers.members.get(&id) {
@@ -97,7 +99,7 @@ impl KnownPeers {
         if peers.members.len() >= MAX_KNOWN_PEERS {
             return Ok(false);
         }
-        // Who was here before it was a member counts as it was then.
+        // If the peer connected before it became a member, keep the data directory ID it had then.
         let first = peers.non_members.get(&id).copied().unwrap_or(data_dir_id);
         let mut document = ChecksummedFile::new(NAME, VERSION);
         for (id, data_dir_id) in peers.members.iter().chain([(&id, &first)]) {
@@ -123,7 +125,7 @@ mod tests {
         for id in 100..100 + 2 * MAX_KNOWN_PEERS as u64 {
             assert!(peers.verify_non_member(id, 1));
         }
-        assert!(!path.exists(), "a stranger was written down");
+        assert!(!path.exists(), "a non-member was persisted");
         assert!(peers.lock().non_members.len() <= MAX_NON_MEMBERS);
         assert_eq!(peers.verify_member(2, 5).ok(), Some(true));
         assert_eq!(

@@ -1,4 +1,4 @@
-//! The durable log: the one of [`berth_replica::wal`] on the file system, with a thread that keeps its next segment ready.
+//! The on-disk WAL: [`berth_replica::wal`] on the real filesystem, with a thread that preallocates the next segment.
 
 use crate::clock::Clock;
 use crate::disk::error::{DiskError, io_error};
@@ -21,7 +21,7 @@ pub(super) struct Log {
 }
 
 impl Log {
-    /// Opens the log in its directory. Only a `fresh` member may have none.
+    /// Opens the WAL in `dir`. It may be missing only for a `fresh` member.
     pub(super) fn open(
         dir: &Path,
         options: &Options,
@@ -50,12 +50,12 @@ impl Log {
         self.preparer.free_space()
     }
 
-    /// Whether the next segment is there, or half of the present one is free.
+    /// Whether a spare segment exists or half of the current segment is free.
     pub(super) fn has_reserve(&self) -> bool {
         self.journal.is_half_free() || self.preparer.has_spare()
     }
 
-    /// Writes one batch: a mark that voids what stood before, entries, the hard state.
+    /// Appends one batch: an optional snapshot marker that supersedes earlier entries, then entries and hard state.
     pub(super) fn append(
         &mut self,
         mark: Option<&SnapshotMeta>,
@@ -68,29 +68,29 @@ impl Log {
         journal.append(&mut || preparer.take(), mark, entries, hard_state, must_sync)
     }
 
-    /// Has the segments removed that only serve entries below `keep_from` and up to `through`.
+    /// Schedules removal of segments that only hold entries below `keep_from` and up to `through`.
     pub(super) fn compact(&mut self, through: u64, keep_from: u64) -> Result<(), DiskError> {
         self.preparer.retire(self.journal.compact(through, keep_from)?);
         Ok(())
     }
 
-    /// Puts snapshot and log together.
+    /// Recovers the state from a snapshot and the WAL.
     pub(super) fn recover(&mut self, replay: Replay, snapshots: &Snapshots) -> Result<Recovered, DiskError> {
         let Log { journal, preparer } = self;
         wal::recover(journal, &mut || preparer.take(), replay, snapshots)
     }
 }
 
-/// The file system, and what is counted of its use.
+/// The real filesystem, instrumented with metrics.
 #[derive(Debug, Default)]
 pub(super) struct OsFiles {
     metrics: Arc<DiskMetrics>,
-    /// For work beside the log, which is written meanwhile.
+    /// Set for background work that runs concurrently with WAL writes.
     throttle: Option<IoThrottle>,
 }
 
 impl OsFiles {
-    /// For work beside the log.
+    /// A throttled instance for background work.
     pub(super) fn background(throttle: IoThrottle) -> OsFiles {
         OsFiles {
             throttle: Some(throttle),
@@ -150,7 +150,7 @@ impl Files for OsFiles {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<(), DiskError> {
-        fs::rename(from, to).map_err(io_error(to, "name"))
+        fs::rename(from, to).map_err(io_error(to, "rename to"))
     }
 
     fn remove(&self, path: &Path) -> Result<(), DiskError> {

@@ -1,5 +1,5 @@
-//! A thread that keeps a zero-filled, durable segment ready, so that the log never has to ask the file system for space. It also
-//! removes the segments that the log has let go of.
+//! A thread that keeps a zero-filled, synced segment ready, so that WAL writes never allocate disk space. It
+//! also removes compacted segments.
 
 use crate::disk::error::{DiskError, io_error};
 use crate::disk::log::OsFiles;
@@ -14,16 +14,17 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-/// Segments kept ready. What is in flight when the disk fills up fits in one; each costs its size on disk.
+/// Number of preallocated segments. One is enough for the writes in flight when the disk fills up, and each
+/// costs its full size.
 const SPARE_SEGMENTS: usize = 1;
 
-/// How often room is looked for while there is none, and the free space watched while there is.
+/// Poll interval for free disk space.
 const SPACE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A segment to go on in.
+/// A preallocated segment.
 type Spare = wal::SpareSegment<File>;
 
-/// Whether there is room for more writes. Cheap to ask, from every thread.
+/// Whether there is disk space for more writes. Cheap to query from any thread.
 #[derive(Clone, Debug)]
 pub(crate) struct FreeSpace(Arc<SpaceFlags>);
 
@@ -41,24 +42,24 @@ impl FreeSpace {
         }))
     }
 
-    /// `false`: take no new proposals, for the log could not grow by another segment. It turns true again by itself,
-    /// about a second after space was freed.
+    /// If `false`, the WAL cannot grow by another segment and new proposals must be rejected. Recovers about
+    /// a second after space is freed.
     pub(crate) fn is_available(&self) -> bool {
         self.0.available.load(Ordering::Acquire)
     }
 
-    /// `false`: take not even what keeps alive or removes what is there.
+    /// If `false`, even TTL renewals and deletes must be rejected.
     pub(crate) fn accepts_maintenance_writes(&self) -> bool {
         self.0.accepts_maintenance.load(Ordering::Acquire)
     }
 
-    /// Whether that is to be taken from now on; says whether it is news.
+    /// Sets whether renewals and deletes are accepted. Returns whether the value changed.
     pub(crate) fn set_accepts_maintenance_writes(&self, accepts: bool) -> bool {
         self.0.accepts_maintenance.swap(accepts, Ordering::AcqRel) != accepts
     }
 }
 
-/// The thread, which ends with this.
+/// Handle to the preallocation thread, which stops on drop.
 #[derive(Debug)]
 pub(super) struct SegmentPreparer {
     shared: Arc<Shared>,
@@ -81,7 +82,7 @@ struct State {
     next: u64,
     /// Segments to remove, oldest first.
     retired: VecDeque<PathBuf>,
-    /// An error that does not pass.
+    /// A permanent error.
     failed: Option<DiskError>,
     stop: bool,
 }
@@ -125,12 +126,12 @@ impl SegmentPreparer {
         self.shared.free_space.clone()
     }
 
-    /// An error of the thread that does not pass, once.
+    /// Returns the thread's permanent error, if any, only once.
     pub(super) fn check(&self) -> Result<(), DiskError> {
         self.shared.lock().failed.take().map_or(Ok(()), Err)
     }
 
-    /// The next segment. Waits for space as long as the options say.
+    /// Takes the next spare segment, waiting for disk space up to the configured timeout.
     pub(super) fn take(&self) -> Result<Spare, DiskError> {
         let state = self.shared.lock();
         self.shared.throttle.set_awaited(state.ready.is_empty());
@@ -151,12 +152,11 @@ impl SegmentPreparer {
         Ok(spare)
     }
 
-    /// Whether the log can go on in another segment.
     pub(super) fn has_spare(&self) -> bool {
         !self.shared.lock().ready.is_empty()
     }
 
-    /// Has segments removed, in this order and after those of earlier calls.
+    /// Queues segments for removal in FIFO order.
     pub(super) fn retire(&self, segments: Vec<PathBuf>) {
         self.shared.lock().retired.extend(segments);
         self.shared.changed.notify_all();
@@ -196,8 +196,8 @@ impl Shared {
             let wanted = !state.stop && state.ready.len() < SPARE_SEGMENTS;
             let retired = state.retired.pop_front();
             drop(state);
-            // One for each that is made, and first: it may hold the space that is missing. A failure is final, since no later
-            // segment may go while this one is there.
+            // Remove one segment per iteration, before allocating, since that may free the needed space.
+            // Failure is fatal because segments must be removed in order.
             retired.map_or(Ok(()), |segment| self.remove(&segment))?;
             let done = if wanted {
                 self.prepare(number).map(Some)
@@ -233,7 +233,7 @@ impl Shared {
                 path: wal::path(&self.dir, number),
             });
         }
-        // The log has just left that segment, and only a start reads it again.
+        // The WAL has just finished that segment, and it is only read again on restart.
         files::drop_page_cache(&wal::path(&self.dir, number.saturating_sub(2)));
         let system = OsFiles::background(self.throttle.clone());
         wal::preallocate(&system, &self.dir, number, self.options.segment_bytes)
@@ -254,11 +254,11 @@ impl Shared {
     fn set_space_available(&self, available: bool) {
         if self.free_space.0.available.swap(available, Ordering::AcqRel) != available {
             if available {
-                tracing::info!(dir = %self.dir.display(), "there is room on the disk again");
+                tracing::info!(dir = %self.dir.display(), "disk space is available again");
             } else {
                 tracing::warn!(
                     dir = %self.dir.display(),
-                    "no room on the disk for more of the log: of writes only renewals and removals are taken"
+                    "not enough disk space for the log: rejecting all writes except renewals and deletes"
                 );
             }
         }

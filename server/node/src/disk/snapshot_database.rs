@@ -1,5 +1,5 @@
-//! The state of a snapshot in a sled database. sled may write to a database that it only reads, so a published one is read from a
-//! copy: its checksums have to hold at every start.
+//! Snapshots stored in a sled database. sled may write even when only reading, so a published snapshot is
+//! read from a copy to keep its checksums valid.
 
 use std::fs::{self, TryLockError};
 use std::path::{Path, PathBuf};
@@ -10,16 +10,16 @@ use berth_store::{Restorer, Store};
 use crate::disk::error::{DiskError, corrupt, io_error};
 use crate::disk::files;
 
-/// A database that was closed stays locked until sled's own threads have let go of it, which takes its time on a busy machine.
-/// Nobody else opens one. After that time the snapshot counts as not saved.
+/// How long to wait for sled's threads to release a closed database's lock, which can be slow on a busy
+/// machine. No other process opens it. On timeout, saving the snapshot fails.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(20);
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// sled's cache while a snapshot is written or read front to back: nothing is read twice, so it only has to hold the
-/// pages being filled.
+/// sled's cache size. Snapshots are read and written sequentially, so it only needs to hold the pages being filled.
 const CACHE_BYTES: u64 = 8 << 20;
 
-/// What a database takes per byte of its snapshot, and beside that, at most (measured: 1.8 for large snapshots, 2 MiB for small).
+/// Upper bounds on a database's size per snapshot byte and on its fixed overhead (measured: 1.8x for large
+/// snapshots, 2 MiB for small).
 const SPACE_AMPLIFICATION: u64 = 3;
 const DATABASE_OVERHEAD_BYTES: u64 = 4 << 20;
 
@@ -27,7 +27,7 @@ const DATABASE_OVERHEAD_BYTES: u64 = 4 << 20;
 /// double the member's memory.
 const MAX_RESTORE_CHECK_BYTES: u64 = 8 << 20;
 
-/// Where the copy is made if the disk is full.
+/// Fallback location for the database copy when the disk is full.
 const TMPFS_DIR: &str = "/dev/shm";
 
 fn open_database(path: &Path) -> Result<sled::Db, DiskError> {
@@ -47,7 +47,7 @@ fn open_database(path: &Path) -> Result<sled::Db, DiskError> {
     }
 }
 
-/// sled says it in words only.
+/// sled reports lock contention only in the error message.
 fn is_locked(error: &std::io::Error) -> bool {
     error.to_string().contains("could not acquire lock")
 }
@@ -59,9 +59,9 @@ fn engine_error(path: &Path) -> impl Fn(sled::Error) -> DiskError {
     }
 }
 
-/// Writes a state of so many bytes, and checks it. The files do not change after this.
+/// Writes and verifies a snapshot of size `bytes`. The files do not change afterwards.
 pub(super) fn write(snapshot: &Path, store: &Store, bytes: u64) -> Result<(), DiskError> {
-    // sled does not get by with a full disk, so it is not let near one.
+    // sled does not handle a full disk, so check the free space first.
     if files::free_bytes(files::parent_of(snapshot))? < bytes * SPACE_AMPLIFICATION + DATABASE_OVERHEAD_BYTES
     {
         return Err(DiskError::NoSpace {
@@ -75,18 +75,14 @@ pub(super) fn write(snapshot: &Path, store: &Store, bytes: u64) -> Result<(), Di
         }
         db.flush().map_err(engine_error(snapshot))?;
     }
-    // Opening it again proves that it can be read, and lets sled write now the files that it makes at a first opening.
+    // Reopening verifies that the database is readable, and makes sled create the files it writes on first open.
     let is_same = if bytes <= MAX_RESTORE_CHECK_BYTES {
         read_in_place(snapshot)?.digest() == store.digest()
     } else {
         holds_chunks(snapshot, store)?
     };
     if !is_same {
-        return Err(corrupt(
-            snapshot,
-            0,
-            "the snapshot is not the state it was made from",
-        ));
+        return Err(corrupt(snapshot, 0, "snapshot does not match its source state"));
     }
     wait_until_closed(snapshot)
 }
@@ -105,7 +101,7 @@ fn wait_until_closed(snapshot: &Path) -> Result<(), DiskError> {
     }
 }
 
-/// Whether a database has exactly the chunks of a state.
+/// Whether the database contains exactly the store's chunks.
 fn holds_chunks(snapshot: &Path, store: &Store) -> Result<bool, DiskError> {
     let (db, mut written) = (open_database(snapshot)?, store.chunks());
     for item in &*db {
@@ -125,7 +121,7 @@ pub(super) fn is_page_table(name: &str) -> bool {
     name.starts_with("snap.")
 }
 
-/// Reads a database of so many bytes from a copy at `scratch`, or in memory. Only where neither fits is it read in place.
+/// Reads a database of size `bytes` from a copy at `scratch` or on tmpfs. Reads it in place only if neither has space.
 pub(super) fn read(snapshot: &Path, bytes: u64, scratch: &Path) -> Result<Store, DiskError> {
     let in_memory = PathBuf::from(format!("{TMPFS_DIR}/berth-snapshot-{:016x}", files::random()?));
     for copy in [scratch, &in_memory] {

@@ -1,4 +1,4 @@
-//! A snapshot as one plain file: its chunks one after the other. Writing it takes no memory beside the state.
+//! Snapshots stored as one file of concatenated chunks. Writing needs no extra memory.
 
 use crate::disk::error::{DiskError, corrupt, io_error};
 use crate::disk::files;
@@ -7,20 +7,20 @@ use berth_store::{CHUNK_BYTES, Restorer, Store};
 use std::io::{Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
-/// Chunks between two syncs: one long sync at the end would hold up the log's.
+/// Sync periodically, because one large sync at the end would delay WAL syncs.
 const CHUNKS_PER_SYNC: u64 = WRITE_STEP_BYTES / CHUNK_BYTES as u64;
 
-/// What has to be free before these are written. The log needs the last of the disk more than a snapshot does.
+/// Free space required before each batch of chunks. The WAL has priority for the remaining disk space.
 const MIN_FREE_BYTES: u64 = 8 << 20;
 
-/// The writer stops resting when the log has grown by this much meanwhile: the entries stay in memory until it is done.
+/// Throttling stops once the WAL has grown by this much, because entries stay in memory until the snapshot is done.
 const MAX_WAL_GROWTH_BYTES: u64 = 256 << 20;
 
 fn path(dir: &Path) -> PathBuf {
     dir.join("chunks")
 }
 
-/// Writes it into a new folder, and reads it back.
+/// Writes the snapshot into a new directory and verifies it by reading it back.
 pub(super) fn write(dir: &Path, store: &Store, throttle: &IoThrottle) -> Result<(), DiskError> {
     files::create_dir(dir)?;
     let path = path(dir);
@@ -37,12 +37,12 @@ pub(super) fn write(dir: &Path, store: &Store, throttle: &IoThrottle) -> Result<
         (length, crc) = (length + chunk.len() as u64, crc32c::crc32c_append(crc, &chunk));
     }
     if files::checksum(&path)? != (length, crc) {
-        return Err(corrupt(&path, 0, "the snapshot is not what was written"));
+        return Err(corrupt(&path, 0, "snapshot checksum mismatch after writing"));
     }
     Ok(())
 }
 
-/// The state in such a folder.
+/// Restores the store from a snapshot directory.
 pub(super) fn read(dir: &Path) -> Result<Store, DiskError> {
     let path = path(dir);
     let unreadable = |source| DiskError::Snapshot {

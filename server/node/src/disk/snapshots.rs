@@ -1,5 +1,5 @@
-//! Snapshots of the state on disk. Each is a generation: a directory with the state and a manifest, built under another
-//! name, made durable, renamed, and from then on only read. The newest two are kept.
+//! On-disk snapshots. Each generation is a directory with the state and a manifest, built under a temporary
+//! name, synced, renamed, and then read-only. The newest two are kept.
 
 use crate::disk::checksummed_file::{self, ChecksummedFile};
 use crate::disk::error::{DiskError, corrupt, io_error};
@@ -13,21 +13,21 @@ use std::fs;
 use std::path::{Component, Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// How a generation is laid out; another number is refused. The state is in a sled database, which members of all versions read.
+/// Format version for a snapshot in a sled database, which all releases can read. Unknown versions are rejected.
 const DATABASE_FORMAT: u64 = 1;
-/// The state is in a plain file. That is written once the log has commands of v3, at which earlier versions end anyway, and for a
-/// state above [`MAX_DATABASE_SNAPSHOT_BYTES`].
+/// Format version for a snapshot in a plain file. Used once the log contains v3 commands, which older
+/// releases cannot apply anyway, and for states above [`MAX_DATABASE_SNAPSHOT_BYTES`].
 const FILE_FORMAT: u64 = 2;
 
 const NAME: &str = "berth-snapshot";
 
-/// The file beside the manifest with [`SnapshotMeta::level`]. Earlier versions take no other line in the manifest, and pass over
-/// this file.
+/// The file that stores [`SnapshotMeta::level`]. It is separate because older releases reject unknown
+/// manifest lines but ignore extra files.
 const LEVEL: &str = "level";
 const LEVEL_VERSION: u64 = 1;
 
-/// sled takes several times the processor time and the disk's time of a plain file, and cannot rest. Beyond this size that holds up
-/// the log for seconds.
+/// sled needs several times the CPU and I/O of a plain file and cannot be throttled. Above this size it
+/// stalls the WAL for seconds.
 const MAX_DATABASE_SNAPSHOT_BYTES: u64 = 64 << 20;
 
 /// A handle for the thread that writes snapshots.
@@ -47,7 +47,7 @@ struct Inner {
 }
 
 impl Snapshots {
-    /// Looks at what is there, after removing what was never finished.
+    /// Scans the snapshot directory and removes unfinished snapshots.
     pub(super) fn open(dir: &Path, throttle: IoThrottle) -> Result<Snapshots, DiskError> {
         let mut generations = Vec::new();
         for path in files::list(dir)? {
@@ -79,11 +79,11 @@ impl Snapshots {
         files::remove_tree(&temp_path)?;
         let built = build(&temp_path, mark, store, &self.inner.throttle);
         if built.is_err() {
-            // It holds space that may be what is missing; what cannot be removed now goes at the next start.
+            // Free the partial snapshot's space, since the disk may be full. Leftovers are removed on the next start.
             files::remove_tree(&temp_path)?;
         }
         built?;
-        fs::rename(&temp_path, &path).map_err(io_error(&path, "name"))?;
+        fs::rename(&temp_path, &path).map_err(io_error(&path, "rename to"))?;
         files::sync_dir(&self.inner.dir)?;
         let retired = locked(&self.inner.generations).publish(position);
         for position in retired {
@@ -92,24 +92,27 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Says whether the log waits for the snapshot that is being written. Otherwise the writer leaves the disk to the log.
+    /// Sets whether the WAL is blocked on the snapshot being written. If not, the writer is throttled.
     pub(crate) fn set_awaited(&self, is_awaited: bool) {
         self.inner.throttle.set_awaited(is_awaited);
     }
 
-    /// The log is needed from this index on.
+    /// The first log index that must be retained.
     pub(super) fn keep_from(&self) -> u64 {
         locked(&self.inner.generations).keep_from()
     }
 
-    /// Removes a generation. What a crash leaves of it is recognised by its name at the next start.
+    /// Removes a snapshot, renaming it to `.tmp` first so that the next start cleans up after a crash.
     fn retire(&self, position: Position) {
         let path = self.path(position);
         let temp_path = path.with_extension("tmp");
         let held = HeldFiles::open(&path);
-        let renamed = fs::rename(&path, &temp_path).map_err(io_error(&path, "name"));
+        let renamed = fs::rename(&path, &temp_path).map_err(io_error(&path, "rename"));
         if let Err(error) = renamed.and_then(|()| files::remove_tree(&temp_path)) {
-            tracing::warn!(error = &error as &dyn std::error::Error, "an old snapshot stays");
+            tracing::warn!(
+                error = &error as &dyn std::error::Error,
+                "cannot remove an old snapshot"
+            );
         }
         self.inner.throttle.free(held);
     }
@@ -132,11 +135,11 @@ impl SavedSnapshots for Snapshots {
 
     fn salvage(&self, position: Position) -> Option<(SnapshotMeta, Store)> {
         let salvaged = load(&self.path(position), position, true).ok()?;
-        tracing::warn!("the snapshot is used all the same: its state has the right digest");
+        tracing::warn!("using the snapshot anyway: its state digest matches");
         Some(salvaged)
     }
 
-    /// One such is kept.
+    /// Only the latest corrupt snapshot is kept.
     fn quarantine(&self, position: Position) -> Result<(), DiskError> {
         let path = self.path(position);
         for old in files::list(&self.inner.dir)? {
@@ -145,7 +148,7 @@ impl SavedSnapshots for Snapshots {
             }
         }
         let quarantined = path.with_extension("damaged");
-        fs::rename(&path, &quarantined).map_err(io_error(&path, "put aside"))?;
+        fs::rename(&path, &quarantined).map_err(io_error(&path, "quarantine"))?;
         files::sync_dir(&self.inner.dir)?;
         locked(&self.inner.generations).remove(position);
         Ok(())
@@ -160,7 +163,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The place in a generation's name; none for other files.
+/// Parses the index and term from a snapshot directory name; `None` for other files.
 fn position(path: &Path) -> Option<Position> {
     RetainedSnapshots::position(path.file_name()?.to_str()?)
 }
@@ -173,7 +176,7 @@ fn database(generation: &Path) -> PathBuf {
     generation.join("image")
 }
 
-/// The bytes of a state that goes into a database; none for one that goes into a plain file.
+/// The snapshot's size if it should use the database format; `None` if it should be a plain file.
 fn size_in_database(mark: &SnapshotMeta, store: &Store) -> Option<u64> {
     if mark.level.max(store.level()) >= V3_LEVEL {
         return None;
@@ -183,7 +186,7 @@ fn size_in_database(mark: &SnapshotMeta, store: &Store) -> Option<u64> {
     })
 }
 
-/// Builds a generation, durable but for its name.
+/// Writes and syncs a snapshot directory. The caller renames it and syncs the parent.
 fn build(
     generation: &Path,
     mark: &SnapshotMeta,
@@ -224,7 +227,7 @@ fn build(
     document.write(&manifest(generation))
 }
 
-/// Length and checksum of every file of a database, by its name in there.
+/// Length and checksum of every file in a database, keyed by relative path.
 fn checksums(snapshot: &Path) -> Result<BTreeMap<String, (u64, u32)>, DiskError> {
     let mut found = BTreeMap::new();
     let mut dirs = vec![snapshot.to_path_buf()];
@@ -268,7 +271,7 @@ fn read_manifest(path: &Path) -> Result<Manifest, DiskError> {
             "index" => rest.parse().map(|index| manifest.mark.index = index).ok(),
             "term" => rest.parse().map(|term| manifest.mark.term = term).ok(),
             "voter" => rest.parse().map(|voter| manifest.mark.voters.push(voter)).ok(),
-            // Snapshots of earlier versions have none.
+            // Missing in snapshots from older releases.
             "roster" => read_membership(&rest).map(|membership| manifest.mark.membership = membership),
             "digest" => u64::from_str_radix(&rest, 16)
                 .map(|digest| manifest.digest = digest)
@@ -278,7 +281,7 @@ fn read_manifest(path: &Path) -> Result<Manifest, DiskError> {
             }),
             _ => None,
         };
-        read.ok_or_else(|| corrupt(path, 0, "a line of the manifest cannot be read"))?;
+        read.ok_or_else(|| corrupt(path, 0, "invalid manifest line"))?;
     }
     Ok(manifest)
 }
@@ -300,21 +303,21 @@ fn read_file_line(line: &str) -> Option<(String, (u64, u32))> {
     inside.then(|| (name.to_owned(), (length, crc)))
 }
 
-/// The level beside a manifest; 0 where there is none.
+/// Reads the snapshot's feature level file; 0 if it is missing.
 fn read_level(path: &Path) -> Result<u16, DiskError> {
     if !path.exists() {
         return Ok(0);
     }
     let lines = checksummed_file::read(path, LEVEL, LEVEL_VERSION)?;
     let level = lines.first().and_then(|(_, level)| level.parse().ok());
-    level.ok_or_else(|| corrupt(path, 0, "it tells no level"))
+    level.ok_or_else(|| corrupt(path, 0, "missing feature level"))
 }
 
-/// Reads a generation. Its files are compared with the manifest before sled sees them: damaged ones can make it panic,
-/// and a left-over `*.generating` file is taken by it for the newest of its own.
+/// Loads a snapshot. Its files are checked against the manifest before sled opens them: corrupt files can
+/// make sled panic, and it mistakes a leftover `*.generating` file for its latest state.
 ///
-/// Earlier versions read a database in place. Where sled has rewritten it then, only the digest of the state can be checked, and that
-/// is enough only as a last resort.
+/// Older releases read the database in place. If sled rewrote it then, only the state digest can be verified,
+/// which is accepted only as a last resort.
 fn load(
     generation: &Path,
     position: Position,
@@ -322,11 +325,7 @@ fn load(
 ) -> Result<(SnapshotMeta, Store), DiskError> {
     let mut manifest = read_manifest(&manifest(generation))?;
     if (manifest.mark.index, manifest.mark.term) != position {
-        return Err(corrupt(
-            generation,
-            0,
-            "the manifest is not the one of this snapshot",
-        ));
+        return Err(corrupt(generation, 0, "manifest belongs to a different snapshot"));
     }
     manifest.mark.level = read_level(&generation.join(LEVEL))?;
     let snapshot = database(generation);
@@ -338,7 +337,7 @@ fn load(
         .collect();
     let mut names = manifest.files.keys();
     let was_rewritten = names.any(|name| snapshot_database::is_page_table(name) && !found.contains_key(name));
-    // Its new blobs belong to it then.
+    // If sled rewrote the database, its new blob files must be kept.
     for name in extra
         .iter()
         .filter(|name| !(was_rewritten && name.starts_with("blobs/")))
@@ -356,11 +355,7 @@ fn load(
         snapshot_database::read(&snapshot, bytes, &generation.with_extension("tmp"))
     }?;
     if store.digest() != manifest.digest {
-        return Err(corrupt(
-            &snapshot,
-            0,
-            "the snapshot is not the state it was made from",
-        ));
+        return Err(corrupt(&snapshot, 0, "snapshot does not match its source state"));
     }
     Ok((manifest.mark, store))
 }

@@ -1,12 +1,12 @@
-//! Counters of the durable log for the metrics page.
+//! WAL metrics.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Of the histogram of syncs, as etcd has them: up to 1 ms, 2 ms, 4 ms … 8192 ms, and one for all that take longer.
+/// Bucket count of the fsync latency histogram, as in etcd: 1 ms, 2 ms, 4 ms … 8192 ms, and +Inf.
 const FSYNC_BUCKETS: usize = 15;
 
-/// What the durable log did since the start. Readable from every thread.
+/// WAL counters since startup. Readable from any thread.
 #[derive(Debug, Default)]
 pub(crate) struct DiskMetrics {
     fsyncs: AtomicU64,
@@ -17,7 +17,7 @@ pub(crate) struct DiskMetrics {
 }
 
 impl DiskMetrics {
-    /// Syncs of the log.
+    /// Number of WAL fsyncs.
     pub(crate) fn fsyncs(&self) -> u64 {
         self.fsyncs.load(Ordering::Relaxed)
     }
@@ -27,17 +27,17 @@ impl DiskMetrics {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// How long the newest sync took, in microseconds; 0 before the first.
+    /// Duration of the latest fsync in microseconds; 0 before the first.
     pub(crate) fn last_fsync_us(&self) -> u64 {
         self.last_fsync_us.load(Ordering::Relaxed)
     }
 
-    /// How long all syncs took together, in microseconds.
+    /// Total fsync time in microseconds.
     pub(crate) fn total_fsync_us(&self) -> u64 {
         self.total_fsync_us.load(Ordering::Relaxed)
     }
 
-    /// Syncs by how long they took, each in one bucket.
+    /// Fsync counts per latency bucket (not cumulative).
     pub(crate) fn fsync_histogram(&self) -> [u64; FSYNC_BUCKETS] {
         std::array::from_fn(|at| self.fsync_histogram[at].load(Ordering::Relaxed))
     }
@@ -55,7 +55,7 @@ impl DiskMetrics {
     }
 }
 
-/// The first bucket whose upper bound is not below.
+/// The first bucket whose upper bound is at least `micros`.
 fn bucket(micros: u64) -> usize {
     let millis = micros.div_ceil(1_000).max(1);
     let doublings = millis.next_power_of_two().trailing_zeros();

@@ -1,8 +1,8 @@
-//! What the tests of the durable half share: scratch directories, short ways to write and to read back.
+//! Shared helpers for the disk tests: temporary directories, and shortcuts for writing and recovering.
 
 #![allow(
     clippy::unwrap_used,
-    reason = "the lint spares test functions, but not what they call"
+    reason = "the lint exempts test functions, but not their helpers"
 )]
 
 mod corruption;
@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// A directory that goes with the test.
+/// A temporary directory, removed on drop.
 struct Scratch(PathBuf);
 
 impl Scratch {
@@ -56,12 +56,12 @@ impl Scratch {
         self.open().recovered
     }
 
-    /// Writes with a disk that is closed again.
+    /// Opens the disk, runs `write`, and closes it.
     fn fill(&self, write: impl FnOnce(&mut Disk)) {
         write(&mut self.open().disk);
     }
 
-    /// The numbers of the segments.
+    /// The sorted WAL segment numbers.
     fn segments(&self) -> Vec<u64> {
         let mut numbers: Vec<u64> = names(&self.data().join("log"))
             .iter()
@@ -104,7 +104,7 @@ fn entry(index: u64, term: u64, data: &[u8]) -> Entry {
     }
 }
 
-/// Entries with contents that tell them apart.
+/// Entries with distinct payloads.
 fn entries(indices: std::ops::RangeInclusive<u64>, term: u64) -> Vec<Entry> {
     indices
         .map(|index| entry(index, term, format!("entry {index} of term {term}").as_bytes()))
@@ -140,7 +140,7 @@ fn mark(index: u64, term: u64) -> SnapshotMeta {
     }
 }
 
-/// A state with that many keys.
+/// A store with the given number of keys.
 fn store(keys: u64) -> Store {
     let mut store = Store::new();
     for number in 0..keys {
@@ -162,7 +162,7 @@ fn flip(path: &Path, offset: usize, bit: u32) {
 fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(20);
     while !condition() {
-        assert!(Instant::now() < deadline, "not within 20 s: {description}");
+        assert!(Instant::now() < deadline, "timed out after 20 s: {description}");
         std::thread::sleep(Duration::from_millis(5));
     }
 }

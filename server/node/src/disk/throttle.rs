@@ -1,5 +1,5 @@
-//! Disk work beside the log. A sync of the log waits for all that the disk has begun before it, so such work goes in small steps and
-//! rests between them.
+//! Throttling of background disk I/O. A WAL fsync waits for all I/O issued before it, so background work runs
+//! in small steps with pauses in between.
 
 use crate::clock::Clock;
 use crate::disk::error::{DiskError, io_error};
@@ -13,18 +13,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Bytes that one step writes, and bytes that one step frees. Each takes about a millisecond on an SSD.
+/// Bytes written and bytes freed per step. Each step takes about a millisecond on an SSD.
 pub(super) const WRITE_STEP_BYTES: u64 = 512 << 10;
 const TRUNCATE_STEP_BYTES: u64 = 2 << 20;
 
-/// A rest takes so many times as long as the step before it, but no longer than [`MAX_PAUSE`].
+/// Each pause lasts this multiple of the preceding step's duration, up to [`MAX_PAUSE`].
 const PAUSE_FACTOR: u32 = 3;
 const MAX_PAUSE: Duration = Duration::from_millis(20);
 
-/// The log outruns the zeros of its next segment when it has grown by this part of a segment since they were begun.
+/// Zero-filling the next segment becomes urgent once the WAL has grown by 1/N of a segment since the fill started.
 const ZERO_FILL_SLACK_DIVISOR: u64 = 4;
 
-/// The work of one thread beside a log. Clones are the same.
+/// Throttles one thread's background I/O in favor of the WAL. Clones share state.
 #[derive(Clone, Debug)]
 pub(super) struct IoThrottle {
     wal_metrics: Arc<DiskMetrics>,
@@ -39,7 +39,7 @@ impl IoThrottle {
         }
     }
 
-    /// While the log waits for the work, or ends, there is nobody to rest for.
+    /// Disables throttling while the WAL is blocked on this work or is shutting down.
     pub(super) fn set_awaited(&self, is_awaited: bool) {
         self.is_awaited.store(is_awaited, Ordering::Relaxed);
     }
@@ -48,7 +48,7 @@ impl IoThrottle {
         self.is_awaited.load(Ordering::Relaxed)
     }
 
-    /// Begins a job that is late once the log has grown by so many bytes.
+    /// Starts a job that becomes urgent once the WAL has grown by `slack_bytes`.
     pub(super) fn start_job(&self, slack_bytes: u64) -> ThrottledJob<'_> {
         ThrottledJob {
             throttle: self,
@@ -57,13 +57,13 @@ impl IoThrottle {
         }
     }
 
-    /// Adds zeros to the next segment. If the log needs it sooner, the rest is only allocated. That reads as zeros too, but each
-    /// sync there also writes the file's metadata: little beside the large writes that outrun the zeros.
+    /// Zero-fills the next segment. If that becomes urgent, the remainder is only `fallocate`d. Syncs in that
+    /// range must also write metadata, a small cost next to the large writes that cause this.
     pub(super) fn write_zeros(&self, file: &File, path: &Path, from: u64, to: u64) -> Result<(), DiskError> {
         let (mut job, mut at) = (self.start_job(to / ZERO_FILL_SLACK_DIVISOR), from);
         while to.saturating_sub(at) > WRITE_STEP_BYTES {
             if job.is_urgent() {
-                // Some file systems cannot; writing tells whether it was for lack of room.
+                // Some filesystems lack `fallocate`. The fallback write reveals whether the disk is full.
                 if rustix::fs::fallocate(file, FallocateFlags::empty(), at, to - at).is_ok() {
                     return Ok(());
                 }
@@ -76,7 +76,7 @@ impl IoThrottle {
         files::write_zeros(file, path, at, to)
     }
 
-    /// Frees removed files from their ends. One that still has a name, as in a copy by hard links, stays whole.
+    /// Frees unlinked files by truncating them in steps. A file with remaining hard links is left intact.
     pub(super) fn free(&self, removed: HeldFiles) {
         let mut job = self.start_job(u64::MAX);
         for file in removed.0 {
@@ -84,7 +84,7 @@ impl IoThrottle {
             let mut length = unlinked.map_or(0, |metadata| metadata.len());
             while length > TRUNCATE_STEP_BYTES && !job.is_urgent() {
                 length -= TRUNCATE_STEP_BYTES;
-                // Closing the file frees what is left.
+                // Closing the file frees the remainder.
                 if file.set_len(length).is_err() {
                     break;
                 }
@@ -94,7 +94,7 @@ impl IoThrottle {
     }
 }
 
-/// One piece of work beside the log. It rests until it is late.
+/// A background I/O job that pauses between steps until it becomes urgent.
 #[derive(Debug)]
 pub(super) struct ThrottledJob<'a> {
     throttle: &'a IoThrottle,
@@ -103,7 +103,7 @@ pub(super) struct ThrottledJob<'a> {
 }
 
 impl ThrottledJob<'_> {
-    /// Ends a step of [`WRITE_STEP_BYTES`]. The sync at the end of the job is the caller's.
+    /// Syncs and pauses after writing [`WRITE_STEP_BYTES`]. The caller must do the job's final sync.
     pub(super) fn end_step(&mut self, file: &File, path: &Path) -> Result<(), DiskError> {
         if self.throttle.is_awaited() {
             return Ok(());
@@ -125,12 +125,12 @@ impl ThrottledJob<'_> {
     }
 }
 
-/// Large files that are about to be removed. While they are open, removing them frees nothing and takes no time.
+/// Open handles to large files about to be removed. They make the unlink fast by deferring the freeing of blocks.
 #[derive(Debug)]
 pub(super) struct HeldFiles(Vec<File>);
 
 impl HeldFiles {
-    /// Holds a file, or those below a directory. One that cannot be opened is freed by its removal.
+    /// Opens a file, or all files under a directory. Files that cannot be opened are freed by the unlink instead.
     pub(super) fn open(path: &Path) -> HeldFiles {
         HeldFiles(match path.symlink_metadata() {
             Ok(metadata) if metadata.is_dir() => {

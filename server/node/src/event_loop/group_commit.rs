@@ -1,36 +1,38 @@
-//! How many requests share a flush of the log when many clients write at once.
+//! Group commit: decides how many requests share one fsync when many clients write concurrently.
 //!
-//! A fast disk is done before many requests have come, and each flush costs as much of the processors as several requests. So a
-//! busy member waits a moment for half of its clients. The others get their answers meanwhile and keep the processors busy;
-//! waiting for more would leave those idle.
+//! On a fast disk an fsync finishes before many requests arrive, yet costs as much CPU as several requests.
+//! So a busy member briefly waits for half of its clients. The other half receive their replies meanwhile and
+//! keep the CPUs busy; waiting for more would leave them idle.
 
 use berth_replica::Millis;
 use std::time::Duration;
 
-/// The time between two looks at the requests, and the looks before a batch goes as it is. Waking up for each request would cost
-/// what the wait saves.
+/// Queue poll interval, and the number of polls before a partial batch is committed. Waking up for each
+/// request would cancel out the savings.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_micros(100);
 pub(super) const MAX_POLLS: usize = 5;
 
-/// Fewer clients are not waited for, and more are not counted: a flush costs little beside so many requests.
+/// Below the minimum, batches do not wait. The estimate is capped at the maximum, where the fsync cost per
+/// request is already small.
 const MIN_CLIENTS: usize = 12;
 pub(super) const MAX_CLIENTS: usize = 128;
 
-/// One client is forgotten after so many batches, and all are after this long without a batch.
+/// The client estimate decays by one per `BATCHES_PER_CLIENT` batches, and resets after `IDLE_RESET_MS`
+/// without a batch.
 const BATCHES_PER_CLIENT: usize = 16;
 const IDLE_RESET_MS: Millis = 10;
 
-/// Estimates how many clients write at once, by the most requests that were here together lately.
+/// Estimates the number of concurrent writers from the recent peak of in-flight requests.
 #[derive(Debug, Default)]
 pub(super) struct GroupCommit {
-    /// In parts of a client, [`BATCHES_PER_CLIENT`] for each.
+    /// The estimated number of clients, multiplied by [`BATCHES_PER_CLIENT`].
     scaled_clients: usize,
-    /// The requests of the last batch, and when it was complete.
+    /// The last batch's size and completion time.
     last: (usize, Millis),
 }
 
 impl GroupCommit {
-    /// The requests that the next batch waits for; 0 if it does not wait.
+    /// The number of requests the next batch waits for; 0 if it does not wait.
     pub(super) fn target_batch_size(&self, now: Millis) -> usize {
         let clients = self.scaled_clients / BATCHES_PER_CLIENT;
         if clients < MIN_CLIENTS || self.is_idle(now) {
@@ -40,7 +42,7 @@ impl GroupCommit {
         }
     }
 
-    /// So many requests wait while those of the last batch are not answered yet.
+    /// Records how many requests are queued while the last batch is still in flight.
     pub(super) fn record_queued(&mut self, requests: usize) {
         let in_flight = (self.last.0 + requests).min(MAX_CLIENTS);
         self.scaled_clients = self
@@ -49,7 +51,7 @@ impl GroupCommit {
             .max(in_flight * BATCHES_PER_CLIENT);
     }
 
-    /// A batch is complete with so many requests.
+    /// Records the size of a completed batch.
     pub(super) fn record_batch(&mut self, requests: usize, now: Millis) {
         if self.is_idle(now) {
             self.scaled_clients = 0;
@@ -68,7 +70,7 @@ impl GroupCommit {
 mod tests {
     use super::GroupCommit;
 
-    /// After a batch of `answered` requests, behind which `waiting` have come.
+    /// The state after a batch of `batch_size` requests, with `waiting` more queued.
     fn after(batch_size: usize, waiting: usize) -> GroupCommit {
         let mut group = GroupCommit::default();
         group.record_batch(batch_size, 100);

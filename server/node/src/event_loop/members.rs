@@ -1,5 +1,5 @@
-//! What the event loop sees to among the members: changes that clients ask for, votes for those that have caught up, names and URLs, and
-//! the leadership's way from one to another.
+//! Membership handling in the event loop: client-requested changes, learner promotion, publishing names and
+//! URLs, and leadership transfer.
 
 use crate::event_loop::EventLoop;
 use crate::membership::{ChangeOutcome, MembershipChange};
@@ -9,16 +9,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::sync::oneshot;
 
-/// What a member asks for that does not know the membership yet: a read that nobody waits for, which changes nothing. Its
-/// answer says nothing, but one who has left meanwhile is told so.
+/// Context of the dummy `ReadIndex` request sent by a member that does not know the membership yet. The
+/// result is ignored, but a removed member gets a removal notice.
 const PROBE_READ_CONTEXT: [u8; 16] = [0xff; 16];
 
-/// How often a leader without room asks a member to lead that has some. An attempt may fail; a second leaves each the time that it
-/// takes.
+/// Retry interval for transferring leadership away from a full disk. An attempt may fail, and one second is
+/// enough for it to finish.
 const TRANSFER_RETRY_MS: Millis = 1_000;
 
 impl EventLoop {
-    /// A client asks for another membership, here or at another member.
+    /// Handles a membership change requested by a local client or forwarded by a peer.
     pub(super) fn change_members(
         &mut self,
         request: MembershipChange,
@@ -32,12 +32,12 @@ impl EventLoop {
                 self.effects.changes.insert(id, reply_tx);
                 self.replica.queue(Input::ChangeMembers { id, change }, now);
             }
-            // Its client may have left.
+            // The client may have disconnected.
             Err(outcome) => drop(reply_tx.send(outcome)),
         }
     }
 
-    /// The change to propose, or the answer without one.
+    /// Returns the change to propose, or the outcome if there is nothing to propose.
     fn prepare_change(
         &mut self,
         request: MembershipChange,
@@ -58,7 +58,7 @@ impl EventLoop {
         if let MembershipChange::Lead { id } = request {
             return Err(self.start_leader_transfer(id, status));
         }
-        // A leader does not remove itself: the next one does it.
+        // A leader does not remove itself: it transfers leadership, and the new leader removes it.
         if request == (MembershipChange::Remove { id: status.id }) && !status.sole_voter {
             let transfer = self.start_leader_transfer(None, status);
             return Err(if transfer == ChangeOutcome::Made {
@@ -74,8 +74,8 @@ impl EventLoop {
         Ok(change)
     }
 
-    /// The voters that are left must be able to go on without the one that leaves. The replica looks whether it heard of them;
-    /// a connection that broke tells it earlier.
+    /// Checks that the remaining voters can form a quorum after a removal. The replica checks recent contact
+    /// too, but a broken connection shows a failure sooner.
     fn check_quorum(&self, removed_id: u64, status: &Status) -> Result<(), ChangeOutcome> {
         let membership = self.replica.membership();
         if !membership.is_voter(removed_id) {
@@ -92,7 +92,7 @@ impl EventLoop {
         if up >= needed {
             return Ok(());
         }
-        // To a leader that is new connections may just be made.
+        // A new leader may still be connecting to its peers.
         Err(if self.effects.is_new_leader() {
             ChangeOutcome::Again
         } else {
@@ -102,7 +102,7 @@ impl EventLoop {
         })
     }
 
-    /// Begins to hand the leadership on.
+    /// Starts a leadership transfer.
     fn start_leader_transfer(&mut self, to: Option<u64>, status: &Status) -> ChangeOutcome {
         let membership = self.replica.membership();
         let is_reachable = |id: &u64| *id != status.id && self.effects.peers.is_reachable(*id);
@@ -124,7 +124,7 @@ impl EventLoop {
         ChangeOutcome::Made
     }
 
-    /// What is to be done about the other members in each tick.
+    /// Per-tick membership maintenance.
     pub(super) fn maintain_membership(&mut self, now: Millis) {
         let status = self.replica.status();
         self.pending_writes
@@ -142,7 +142,7 @@ impl EventLoop {
         self.transfer_leadership_if_disk_full(now);
         if self.initialized_term != status.term {
             self.initialized_term = status.term;
-            // As in etcd: each member's URLs and its name took an index, and so did the version of the cluster.
+            // As in etcd, each member's URLs and name use one store index each, and so does the cluster version.
             let first = 2 * self.replica.membership().voters.len() as u64 + 1;
             self.bump(self.replica.store().index(), first);
         }
@@ -158,8 +158,8 @@ impl EventLoop {
         }
     }
 
-    /// Where not even renewals fit into the log any more, no time passes for the keys, else all of them would expire. A leader
-    /// whose disk is full looks at the logs of the others, too: theirs may have come to their end before.
+    /// Pauses key expiry when not even renewals fit in the WAL, since otherwise all keys with a TTL would
+    /// expire. A leader with a full disk also checks the other voters, whose WALs may fill up first.
     pub(super) fn check_disk_space(&mut self, now: Millis) {
         let has_space = self.free_space.is_available();
         let cluster = self.effects.peers.cluster();
@@ -183,16 +183,17 @@ impl EventLoop {
             return;
         }
         if possible {
-            tracing::info!("renewals are taken again: keys expire when their time is over");
+            tracing::info!("renewals are accepted again; key expiry has resumed");
         } else {
             tracing::warn!(
-                "the disk is full, and so is the log: no write is taken and no key expires until there is room"
+                "the disk is full, and so is the log: writes are rejected and no key expires until space is freed"
             );
         }
     }
 
-    /// Whether a message brings entries for a log that is nearly full. A leader with room would fill it, which ends the process. To
-    /// the leader they are lost, so it sends them again; one without room sends only what the reserve is for.
+    /// Whether to drop a `MsgAppend` because the WAL is nearly full. A leader with free space would fill it,
+    /// which is fatal, and will resend dropped entries. A leader without space only sends writes that the
+    /// reserve is meant for.
     pub(super) fn cannot_store(&self, message: &Message) -> bool {
         message.get_msg_type() == MessageType::MsgAppend
             && !message.entries.is_empty()
@@ -201,8 +202,8 @@ impl EventLoop {
             && self.effects.peers.cluster().peer_log_space(message.from) == LogSpace::Available
     }
 
-    /// A leader whose log cannot grow lets another member lead that has room; what is on its way still fits. Where nobody has
-    /// any, each change of the leader would only take some of what is left.
+    /// If the leader's WAL cannot grow, transfers leadership to a member with free space; in-flight writes
+    /// still fit. If no member has space, leader changes would only use up the reserve.
     fn transfer_leadership_if_disk_full(&mut self, now: Millis) {
         if self.free_space.is_available() {
             self.leads_with_full_disk = false;
@@ -221,7 +222,7 @@ impl EventLoop {
             .copied()
             .filter(|id| *id != own && has_space(id))
             .collect();
-        // One after the other, should the first not come to it.
+        // Try the candidates round-robin, in case a transfer fails.
         let next = candidates
             .iter()
             .copied()
@@ -229,14 +230,14 @@ impl EventLoop {
         let Some(next) = next.or(candidates.first().copied()) else {
             if !std::mem::replace(&mut self.leads_with_full_disk, true) {
                 tracing::warn!(
-                    "the disk is full, and no other member has room: this one leads on and refuses writes"
+                    "the disk is full, and no other member has space: remaining leader and rejecting writes"
                 );
             }
             return;
         };
         tracing::warn!(
             member = %format_args!("{next:x}"),
-            "the disk is full: another member is asked to lead"
+            "the disk is full: transferring leadership"
         );
         (
             self.last_transfer_at,
@@ -246,7 +247,8 @@ impl EventLoop {
         self.pending_transfer = Some(Some(next));
     }
 
-    /// A vote for a member that was added, for each in its turn. The replica refuses it until the member has caught up.
+    /// Picks the next learner to promote, round-robin. The replica rejects the promotion until the learner
+    /// has caught up.
     fn next_promotion(&mut self) -> Option<Change> {
         let is_reachable = |id: &u64| self.effects.peers.is_reachable(*id);
         let is_promotable = |id: &u64| !self.replica.store().needs_manual_promotion(*id);
@@ -264,7 +266,7 @@ impl EventLoop {
             .is_some_and(|odd| odd.load(Ordering::Relaxed));
         let voters = self.replica.membership().voters.len();
         if odd && voters % 2 == 1 && learners.iter().filter(|id| is_reachable(id)).count() < 2 {
-            // One more vote would need one more for a majority, and help nobody.
+            // One more voter would raise the quorum without improving fault tolerance.
             return None;
         }
         let next = learners.iter().copied().find(|id| *id > self.last_promoted);
@@ -273,7 +275,8 @@ impl EventLoop {
         Some(Change::Promote { id })
     }
 
-    /// A member that joins and was removed before it heard of itself would wait for ever.
+    /// Probes the other members. Otherwise a joining member that was removed before receiving the membership
+    /// would wait forever.
     fn probe_peers(&self, others: impl Iterator<Item = u64>, status: &Status) {
         for to in others.filter(|id| *id != status.id) {
             let mut message = Message {

@@ -1,4 +1,4 @@
-//! The requests that wait for the event loop. Unlike a channel it can tell how many they are.
+//! The event loop's request queue. Unlike a plain channel, it can report its length.
 
 use crate::requests::Request;
 use std::collections::VecDeque;
@@ -6,7 +6,7 @@ use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 pub(super) struct Queue {
-    /// Taken from the channel to be counted.
+    /// Requests moved out of the channel in order to count them.
     counted: VecDeque<Request>,
     channel: Receiver<Request>,
 }
@@ -19,19 +19,19 @@ impl Queue {
         }
     }
 
-    /// How many wait, up to `most`.
+    /// The number of queued requests, up to `limit`.
     pub(super) fn count(&mut self, limit: usize) -> usize {
         let remaining = limit.saturating_sub(self.counted.len());
         self.counted.extend(self.channel.try_iter().take(remaining));
         self.counted.len()
     }
 
-    /// The next one, if one waits.
+    /// Takes the next request without blocking.
     pub(super) fn pop(&mut self) -> Option<Request> {
         self.counted.pop_front().or_else(|| self.channel.try_recv().ok())
     }
 
-    /// The next one, if one comes in this time. The event loop keeps a sender, so the channel never ends.
+    /// Waits up to `timeout` for the next request. The event loop holds a sender, so the channel never closes.
     pub(super) fn pop_within(&mut self, timeout: Duration) -> Option<Request> {
         self.counted
             .pop_front()

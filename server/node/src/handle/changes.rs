@@ -1,5 +1,5 @@
-//! Changes of the membership: carried to the leader, tried again while they certainly were not made, and answered when this
-//! member sees them.
+//! Membership changes: forwarded to the leader, retried while they definitely had no effect, and acknowledged
+//! once visible on this member.
 
 use super::Handle;
 use crate::membership::{ChangeOutcome, MembershipChange};
@@ -7,17 +7,16 @@ use crate::peers::forward_change;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// Pause before a change is tried again: another change is being made, or a leader looked for.
+/// Retry delay while another membership change or an election is in progress.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// How often a member that was asked looks whether it sees the change.
+/// How often to check whether the change has been applied locally.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Handle {
     pub(crate) const PLAIN_URL_ERROR: &str =
         "the members of a cluster of hosts have https URLs; berth join adds them";
 
-    /// Carries out a change, or gives why not. It waits for a leader, and for other changes that are being made, as long as a
-    /// write would.
+    /// Performs a membership change. Waits for a leader and for other changes in progress, up to the write timeout.
     pub(crate) async fn change(&self, change: MembershipChange) -> ChangeOutcome {
         if let MembershipChange::Add { peer_urls, .. } | MembershipChange::Move { peer_urls, .. } = &change
             && self.cluster.tls.as_ref().is_some_and(|tls| tls.is_mandatory())
@@ -52,7 +51,7 @@ impl Handle {
         }
     }
 
-    /// Waits until this member sees what the leader made.
+    /// Waits until the change is visible on this member.
     async fn wait_until_applied(
         &self,
         change: &MembershipChange,

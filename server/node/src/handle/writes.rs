@@ -1,4 +1,4 @@
-//! Writes on their way to the event loop. Those of clients wait here until there is memory for them.
+//! Write admission: client writes wait here for memory before entering the event loop.
 
 use super::{AdmissionError, Handle, MAX_REQUESTS, RETRY_INTERVAL};
 use crate::budget::{ConnectionClass, Permit, Pool, WAIT_TIMEOUT};
@@ -10,23 +10,23 @@ use std::sync::atomic::Ordering;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-/// Longer writes have a pool of their own, so that short ones do not wait behind them.
+/// Larger writes use a separate pool, so that small writes do not queue behind them.
 const SMALL_WRITE_BYTES: usize = 16 << 10;
 
-/// Writes that hold a part of one pool. The rest of the replica's places is for the long ones, and for the hosts.
+/// Maximum concurrent writes per pool. The replica's remaining slots are for large writes and for hosts.
 const MAX_WRITES: usize = MAX_REQUESTS / 2;
 
-/// Events that leave v2's history in one step.
+/// Events trimmed from the v2 history per step.
 const TRIM_BATCH_EVENTS: usize = 250;
 
 impl Handle {
-    /// Carries out a write.
+    /// Proposes a write and waits for its result.
     pub(crate) async fn propose(&self, kind: Kind) -> Result<Reply, AdmissionError> {
         self.propose_as(ConnectionClass::User, kind, Permit::default())
             .await
     }
 
-    /// The same for a client of a known class. `turn` is held until the write is applied.
+    /// Like `propose`, for a given connection class. `permit` is held until the write is applied.
     pub(crate) async fn propose_as(
         &self,
         class: ConnectionClass,
@@ -89,7 +89,7 @@ impl Handle {
             .await
             .map_err(|_| AdmissionError::Overloaded)?
         };
-        // After the wait, so that only the writes that hold a permit can pass a limit.
+        // Check after waiting, so that only writes holding a permit can overshoot the limit.
         let view = &self.shared.published.load().view;
         let is_full = class != ConnectionClass::Host && view.bytes() + bytes as u64 > budget.shares.keys
             || matches!(kind, Kind::V3(_)) && self.shared.v3.is_full(view.v3());
@@ -105,7 +105,7 @@ impl Handle {
             sleep(RETRY_INTERVAL).await;
         }
         if self.is_history_above(self.shared.budget.shares.history) {
-            // If that fails, the write finds out why.
+            // If trimming fails, the write itself reports the cause.
             self.trim_history().await;
         }
         permit
@@ -119,7 +119,8 @@ impl Handle {
         self.shared.budget.history_bytes.load(Ordering::Relaxed) > bytes
     }
 
-    /// Pushes large events out of v2's history by indexes without an event, which members of all versions apply alike.
+    /// Evicts large events from the v2 history by proposing no-op index bumps, which members of all versions
+    /// apply identically.
     async fn trim_history(&self) -> Option<()> {
         let _guard = self.trimming.lock().await;
         for _ in 0..HISTORY_EVENTS / TRIM_BATCH_EVENTS {

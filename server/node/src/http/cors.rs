@@ -1,11 +1,11 @@
-//! Which web pages may read answers: the headers of cross-origin requests, as etcd sends them.
+//! CORS response headers, as etcd sends them.
 
 use http::{HeaderMap, HeaderValue, header};
 
 const METHODS: HeaderValue = HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE");
 const HEADERS: HeaderValue = HeaderValue::from_static("accept, content-type, authorization");
 
-/// The origins that are let in.
+/// The allowed CORS origins.
 #[derive(Debug, Default)]
 pub(crate) struct Cors {
     any: bool,
@@ -17,7 +17,7 @@ impl Cors {
         let trimmed = || origins.iter().map(|origin| origin.trim());
         Cors {
             any: trimmed().any(|origin| origin == "*"),
-            // No client can send an origin that is not a header's value.
+            // Skip origins that are not valid header values; no client could send them.
             origins: trimmed()
                 .filter(|origin| !origin.is_empty())
                 .filter_map(|origin| HeaderValue::from_str(origin).ok())
@@ -25,8 +25,8 @@ impl Cors {
         }
     }
 
-    /// The origin to name in the answer to a request; none if its page may not read it. With `*` every answer names it,
-    /// also one that no page asked for.
+    /// The `Access-Control-Allow-Origin` value for a request, or `None` if its origin is not allowed. With
+    /// `*`, every response gets it, even without an `Origin` header.
     pub(crate) fn origin(&self, request: &HeaderMap) -> Option<HeaderValue> {
         if self.any {
             return Some(HeaderValue::from_static("*"));
@@ -38,7 +38,7 @@ impl Cors {
         self.origins.contains(origin).then(|| origin.clone())
     }
 
-    /// Lets the pages of an origin read an answer.
+    /// Adds the CORS headers to a response.
     pub(crate) fn add_headers(headers: &mut HeaderMap, origin: HeaderValue) {
         headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, METHODS);
         headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);

@@ -1,4 +1,4 @@
-//! The `Date` of an answer, formatted once a second.
+//! The `Date` response header, formatted at most once per second.
 
 use crate::clock::wall_ms;
 use crate::keys_render::datetime_from_ms;
@@ -8,7 +8,7 @@ use time::macros::format_description;
 const FORMAT: &[BorrowedFormatItem<'_>] =
     format_description!("[weekday repr:short], [day] [month repr:short] [year] [hour]:[minute]:[second] GMT");
 
-/// The date as last shown. Each connection keeps its own: nothing is shared for the sake of thirty bytes.
+/// The cached `Date` value. Each connection has its own, since thirty bytes are not worth sharing.
 #[derive(Debug, Default)]
 pub(crate) struct Date {
     second: i64,
@@ -16,7 +16,7 @@ pub(crate) struct Date {
 }
 
 impl Date {
-    /// The date now.
+    /// The current date in HTTP format.
     pub(crate) fn now(&mut self) -> &str {
         let wall = wall_ms();
         let second = wall.div_euclid(1000);

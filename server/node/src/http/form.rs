@@ -1,14 +1,15 @@
-//! The parameters of a request: query and form, read by the rules of Go's server.
+//! Query string and form parsing, compatible with Go's `net/http`.
 
 use crate::http::path::digit;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
-/// The most fields of query and body together; some twenty mean something. One more is refused.
+/// Maximum number of fields in query and body combined. Only about twenty are meaningful.
 pub(crate) const MAX_FIELDS: usize = 32;
 
-/// The parameters that are known; others are ignored. Of repeated ones the first counts, the body's before the query's.
+/// The recognized parameters; others are ignored. The first occurrence wins, and the body takes precedence
+/// over the query.
 #[derive(Debug, Default)]
 pub(crate) struct Form<'a> {
     pub(crate) value: Option<Cow<'a, [u8]>>,
@@ -28,14 +29,14 @@ pub(crate) struct Form<'a> {
     pub(crate) no_value_on_success: Option<Cow<'a, [u8]>>,
 }
 
-/// Reads body and query. The error is the first one found, in Go's words.
+/// Parses the body and query. Returns the first error, with Go's message.
 pub(crate) fn parse<'a>(body: Option<&'a [u8]>, query: &'a [u8]) -> Result<Form<'a>, String> {
     let mut form = Form::default();
     for_each_pair(body, query, |name, value| form.set_field(name, value))?;
     Ok(form)
 }
 
-/// Gives all names and values to `take`, the body's before the query's. The error is the first one found, in Go's words.
+/// Calls `visit` with each name and value, body first. Returns the first error, with Go's message.
 pub(crate) fn for_each_pair<'a>(
     body: Option<&'a [u8]>,
     query: &'a [u8],
@@ -89,7 +90,7 @@ impl<'a> Form<'a> {
     }
 }
 
-/// Replaces `+` and `%XX`.
+/// Decodes `+` and `%XX`.
 fn unescape(text: &[u8]) -> Result<Cow<'_, [u8]>, String> {
     if !text.contains(&b'%') && !text.contains(&b'+') {
         return Ok(Cow::Borrowed(text));
@@ -115,7 +116,7 @@ fn unescape(text: &[u8]) -> Result<Cow<'_, [u8]>, String> {
     Ok(Cow::Owned(bytes))
 }
 
-/// A text in quotes, unprintable bytes escaped.
+/// Quotes a string, escaping unprintable bytes.
 fn quoted(text: &[u8]) -> String {
     let mut out = String::from("\"");
     for chunk in text.utf8_chunks() {
@@ -140,7 +141,7 @@ fn quoted(text: &[u8]) -> String {
     out
 }
 
-/// Whether a `Content-Type` says that the body is a form; an error, in Go's words, if it cannot be read.
+/// Whether the `Content-Type` denotes a URL-encoded form. Fails with Go's message if it is malformed.
 pub(crate) fn is_form(content_type: Option<&[u8]>) -> Result<bool, &'static str> {
     let Some(text) = content_type.filter(|text| !text.is_empty()) else {
         return Ok(false);
@@ -149,7 +150,7 @@ pub(crate) fn is_form(content_type: Option<&[u8]>) -> Result<bool, &'static str>
     let kind = parts.next().unwrap_or_default().trim_ascii();
     check_media_type(kind)?;
     let form = kind.eq_ignore_ascii_case(b"application/x-www-form-urlencoded");
-    // A semicolon at the end is fine.
+    // A trailing semicolon is allowed.
     let rest = &text[text.iter().position(|byte| *byte == b';').unwrap_or(text.len())..];
     if !rest
         .trim_ascii_end()
@@ -177,7 +178,7 @@ fn check_media_type(kind: &[u8]) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// Parameters are `; name=token` or `; name="text"`, each name once, whatever its case.
+/// Validates media type parameters: `; name=token` or `; name="text"`, with case-insensitively unique names.
 fn check_parameters(mut rest: &[u8]) -> Result<(), &'static str> {
     const INVALID: &str = "mime: invalid media parameter";
     let mut names = BTreeSet::new();

@@ -1,12 +1,11 @@
-//! Which hosts requests without TLS may name: a page of another site, whose name its owner lets lead here, names that.
+//! `Host` header whitelist for plaintext requests, which prevents DNS rebinding attacks.
 
 use http::{HeaderMap, header};
 
-/// The body of the response to a request for another host.
-pub const MISDIRECTED: &str =
-    "the host that the request names is not let in; --host-whitelist does that, and https needs none\n";
+/// The response body for a request whose `Host` is not whitelisted.
+pub const MISDIRECTED: &str = "the requested host is not allowed; add it to --host-whitelist, or use https\n";
 
-/// The hosts that are let in; none: all.
+/// The allowed `Host` values. An empty list allows all.
 #[derive(Debug, Default)]
 pub struct HostWhitelist {
     listed: Vec<String>,
@@ -22,18 +21,18 @@ impl HostWhitelist {
         }
     }
 
-    /// Whether some are kept out.
+    /// Whether the whitelist restricts any hosts.
     pub fn is_enabled(&self) -> bool {
         !self.listed.is_empty()
     }
 
-    /// Whether a request with these headers is let in.
+    /// Whether a request's `Host` header is allowed.
     pub(crate) fn allows_request(&self, request: &HeaderMap) -> bool {
         let host_header = request.get(header::HOST).map_or(&b""[..], |host| host.as_bytes());
         self.allows(host_header)
     }
 
-    /// The same for the value of the header `Host`.
+    /// Whether a `Host` header value is allowed.
     pub fn allows(&self, host_header: &[u8]) -> bool {
         !self.is_enabled()
             || self
@@ -43,7 +42,7 @@ impl HostWhitelist {
     }
 }
 
-/// The host of `HOST[:PORT]`, as Go tells it from the port: an address of IPv6 loses its brackets with the port only.
+/// The host part of `HOST[:PORT]`. As in Go, IPv6 brackets are stripped only if a port is present.
 fn host_of(host_header: &[u8]) -> &[u8] {
     let Some(colon) = host_header.iter().rposition(|byte| *byte == b':') else {
         return host_header;

@@ -1,9 +1,9 @@
-//! From a request's path to the bytes it means, by the rules of Go's server: decoded once, and clean or redirected.
+//! Request path handling as in Go's `net/http`: percent-decode once, and redirect if the path is not clean.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use std::borrow::Cow;
 
-/// What Go leaves as it is in a path.
+/// Characters that Go percent-encodes in a path.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'_')
@@ -19,18 +19,18 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'=')
     .remove(b'@');
 
-/// What a path is.
+/// The result of parsing a request path.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum ParsedPath<'a> {
-    /// In its clean form; decoded.
+    /// The decoded path, already clean.
     Clean(Cow<'a, [u8]>),
-    /// To be asked for in another form, which is this, encoded.
+    /// The client must be redirected to this cleaned, encoded path.
     Redirect(String),
     /// A percent sign without two hexadecimal digits.
     Malformed,
 }
 
-/// Reads the path of a request target.
+/// Parses the path of a request target.
 pub(crate) fn parse(raw: &str) -> ParsedPath<'_> {
     let Some(decoded) = decode(raw.as_bytes()) else {
         return ParsedPath::Malformed;
@@ -41,7 +41,7 @@ pub(crate) fn parse(raw: &str) -> ParsedPath<'_> {
     ParsedPath::Redirect(percent_encode(&clean(&decoded), ESCAPED).to_string())
 }
 
-/// Replaces `%XX`; `None` if a percent sign is followed by anything else. A plus is a plus.
+/// Decodes `%XX`; `None` on an invalid escape. `+` is left unchanged.
 fn decode(raw: &[u8]) -> Option<Cow<'_, [u8]>> {
     if !raw.contains(&b'%') {
         return Some(Cow::Borrowed(raw));
@@ -80,7 +80,7 @@ fn is_clean(path: &[u8]) -> bool {
             .any(|part| matches!(part, b"" | b"." | b".."))
 }
 
-/// The clean form; a slash at the end is kept.
+/// Resolves `.`, `..` and repeated slashes, keeping a trailing slash.
 fn clean(path: &[u8]) -> Vec<u8> {
     let mut parts: Vec<&[u8]> = Vec::new();
     for part in path.split(|byte| *byte == b'/') {

@@ -1,4 +1,4 @@
-//! A connection whose first bytes were read already, to see which protocol it speaks.
+//! A connection whose first bytes were already read for protocol detection.
 
 use bytes::Bytes;
 use std::io::{self, IoSlice};
@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Gives those bytes once more, and then what follows.
+/// Replays the buffered prefix, then reads from the socket.
 #[derive(Debug)]
 pub(crate) struct Replayed<S> {
     prefix: Bytes,

@@ -1,5 +1,5 @@
-//! What carries a connection of a client: TCP, or TLS on it. Both are known when the program is built, so that a plain
-//! connection pays nothing for the other kind.
+//! Client socket abstraction over TCP and TLS. Dispatch is static, so plaintext connections pay nothing for
+//! TLS support.
 
 use bytes::BytesMut;
 use std::io::{self, Write as _};
@@ -9,30 +9,30 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
-/// What is encrypted at a time where nothing waits: what the socket does not take of it stays in memory.
+/// Plaintext bytes encrypted per non-blocking write. Limits the ciphertext buffered when the socket is full.
 const MAX_PLAIN_BYTES: usize = 16 << 10;
-/// What is received at a time while an answer is open.
+/// Read size during a streaming response.
 const MAX_RECEIVED_BYTES: usize = 512;
 
-/// A connection that can be written to without waiting.
+/// A connection that supports non-blocking writes.
 pub(crate) trait Socket: AsyncRead + AsyncWrite + Send + Unpin + 'static {
-    /// It is encrypted.
+    /// Whether the connection uses TLS.
     const SECURE: bool;
 
-    /// Takes what can be sent now; an error of the kind `WouldBlock` if that is nothing. What was taken is on its way after
+    /// Writes without blocking; `WouldBlock` if no bytes are accepted. Bytes may stay buffered until
     /// [`Socket::try_flush`].
     fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize>;
 
-    /// Sends what was taken; an error of the kind `WouldBlock` if something is left.
+    /// Sends buffered bytes; `WouldBlock` if some remain.
     fn try_flush(&mut self) -> io::Result<()>;
 
     /// Waits until more can be sent.
     fn writable(&self) -> impl Future<Output = io::Result<()>> + Send;
 
-    /// Waits for bytes, and adds them; 0 at the end. Dropped on the way, it loses nothing.
+    /// Waits for bytes and appends them; returns 0 at EOF. Cancel safe.
     fn receive(&mut self, into: &mut BytesMut) -> impl Future<Output = io::Result<usize>> + Send;
 
-    /// Says that nothing more comes, if it can be said at once.
+    /// Sends a TLS `close_notify` if that is possible without blocking.
     fn try_close_notify(&mut self);
 }
 
@@ -69,7 +69,7 @@ impl Socket for TcpStream {
     fn try_close_notify(&mut self) {}
 }
 
-/// Lets rustls write where nothing waits.
+/// Adapter that lets rustls write to the socket without blocking.
 struct NonBlockingWriter<'a>(&'a TcpStream);
 
 impl io::Write for NonBlockingWriter<'_> {
@@ -86,7 +86,7 @@ impl Socket for TlsStream<TcpStream> {
     const SECURE: bool = true;
 
     fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        // With nothing left over, rustls has room for what follows.
+        // Flush first, so that rustls has buffer space for the new data.
         self.try_flush()?;
         let (_, session) = self.get_mut();
         let taken = session
@@ -118,7 +118,7 @@ impl Socket for TlsStream<TcpStream> {
 
     fn try_close_notify(&mut self) {
         self.get_mut().1.send_close_notify();
-        // The connection ends either way.
+        // The connection closes regardless.
         drop(self.try_flush());
     }
 }

@@ -1,4 +1,4 @@
-//! How slow a connection may be. One lazy timer for each connection looks at what it did last; requests only leave a note.
+//! Connection timeouts. Requests only record their phase and a timestamp, which one lazy timer per connection checks.
 
 use crate::backlog::{Backlog, StalledResponse};
 use crate::budget::{Account, Charge};
@@ -13,18 +13,18 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// From a connection's beginning, or the first byte of a later request, to the end of the request's head.
+/// Timeout for reading request headers, from connection start or from the first byte of a later request.
 pub(crate) const HEADER_TIMEOUT_MS: u64 = 5_000;
-/// For the body of a request.
+/// Timeout for reading a request body.
 const BODY_TIMEOUT_MS: u64 = 30_000;
-/// Between two requests. Balancers and clients close theirs after 60 s as a rule: who closes first must not be this side, or a
-/// request is lost on its way.
+/// Keep-alive timeout. Load balancers and clients typically close after 60 s. The server must not close
+/// first, or an in-flight request could be lost.
 const IDLE_TIMEOUT_MS: u64 = 300_000;
-/// Without any progress in sending an answer.
+/// Timeout for a response write that makes no progress.
 pub(crate) const STALL_TIMEOUT_MS: u64 = 30_000;
-/// What counts as progress: a reader that takes less in the time of a stall holds a large answer in memory for too long.
+/// Minimum bytes a client must read per stall timeout. A slower client would hold a large response in memory too long.
 pub(crate) const MIN_PROGRESS_BYTES: usize = 256 << 10;
-/// How often to look at a connection that has no deadline: it may get one meanwhile.
+/// How often to recheck a connection that currently has no deadline.
 const RECHECK_INTERVAL_MS: u64 = 60_000;
 
 const IDLE: u8 = 0;
@@ -33,27 +33,28 @@ const READING_BODY: u8 = 2;
 const PROCESSING: u8 = 3;
 
 const NO_RESPONSE: u8 = 0;
-/// An answer is being worked out.
+/// A response is being computed.
 const RESPONSE_PENDING: u8 = 1;
-/// It is handed over, and not sent yet.
+/// The response was passed to hyper but is not flushed yet.
 const RESPONSE_QUEUED: u8 = 2;
 
-/// What a connection is doing. All is noted and read by the connection's own task; atomics only make it shareable.
+/// Per-connection state for timeouts, memory accounting and TLS identity. Only the connection's task uses it;
+/// the atomics just make it `Sync`.
 #[derive(Debug)]
 pub(crate) struct ConnectionState {
     pub(crate) account: Arc<Account>,
     clock: Clock,
     phase: AtomicU8,
     since: AtomicU64,
-    /// When sending came to a halt, plus one; 0 if it has not.
+    /// The time at which writing stalled, plus one; 0 if not stalled.
     stalled_since: AtomicU64,
-    /// Bytes sent since then.
+    /// Bytes sent since the stall began.
     sent_since_stall: AtomicUsize,
-    /// Bytes of the answer that is being sent.
+    /// Size of the response being sent.
     response_bytes: AtomicUsize,
-    /// Whether the end of what the client sends has to wait for its answer.
+    /// Whether EOF from the client must be deferred until the response is sent.
     response_state: AtomicU8,
-    /// The common name of the client's certificate, which was verified.
+    /// The common name of the verified client certificate.
     client_name: Option<Arc<str>>,
     /// The connection is encrypted.
     secure: bool,
@@ -75,7 +76,7 @@ impl ConnectionState {
         }
     }
 
-    /// The same for a client of a port with TLS or without, which may have shown a certificate.
+    /// Sets the client certificate's common name, if any, and whether the connection uses TLS.
     pub(crate) fn with_client(self, client_name: Option<Arc<str>>, secure: bool) -> ConnectionState {
         ConnectionState {
             client_name,
@@ -89,12 +90,12 @@ impl ConnectionState {
         self.secure
     }
 
-    /// The common name of the client's certificate; none unless the port demands certificates, and verified this one.
+    /// The client certificate's common name. `None` unless the listener requires and has verified a certificate.
     pub(crate) fn client_name(&self) -> Option<&Arc<str>> {
         self.client_name.as_ref()
     }
 
-    /// The answer is handed over; the next request may come.
+    /// Records that the response is queued and the connection awaits the next request.
     pub(crate) fn set_idle(&self) {
         if self.response_state.load(Ordering::Relaxed) == RESPONSE_PENDING {
             self.response_state.store(RESPONSE_QUEUED, Ordering::Relaxed);
@@ -102,23 +103,23 @@ impl ConnectionState {
         self.enter(IDLE);
     }
 
-    /// The answer comes by itself and soon. A client that says meanwhile that it will send no more still gets it; of one that
-    /// waits for an event this means that it has left.
+    /// Marks a response as imminent, so that a client that half-closes still receives it. For a client
+    /// waiting on an event, EOF means a disconnect instead.
     pub(crate) fn defer_eof(&self) {
         self.response_state.store(RESPONSE_PENDING, Ordering::Relaxed);
     }
 
-    /// A request's body is being read.
+    /// Starts the request body timeout.
     pub(crate) fn set_reading_body(&self) {
         self.enter(READING_BODY);
     }
 
-    /// A request is being worked on, which takes the time that it takes.
+    /// Records that a request is being processed, which has no timeout here.
     pub(crate) fn set_processing(&self) {
         self.enter(PROCESSING);
     }
 
-    /// How long to wait before looking again; `None` if the connection is too slow.
+    /// Time until the next timeout check; `None` if the connection has timed out.
     pub(crate) fn next_check(&self) -> Option<Duration> {
         let now = self.clock.now();
         let since = self.since.load(Ordering::Relaxed);
@@ -136,24 +137,25 @@ impl ConnectionState {
         let Some(deadline) = deadline else {
             return Some(Duration::from_millis(RECHECK_INTERVAL_MS));
         };
-        // A connection that is idle now may begin a head, whose time is the shortest.
+        // An idle connection may start a request at any time, so recheck within the header timeout, which is
+        // the shortest.
         let left = deadline.checked_sub(now).filter(|left| *left > 0)?;
         Some(Duration::from_millis(left.min(HEADER_TIMEOUT_MS)))
     }
 
-    /// Whether something could not be sent yet.
+    /// Whether a write is blocked.
     pub(crate) fn is_stalled(&self) -> bool {
         self.stalled_since.load(Ordering::Relaxed) != 0
     }
 
-    /// An answer of so many bytes is handed over.
+    /// Records the size of the response being sent.
     pub(crate) fn set_response_size(&self, bytes: u64) {
         let bytes = usize::try_from(bytes).unwrap_or(0);
         self.response_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// Accounts for the answer while its sending halts; true if the connection is to be cut, to make room for others. `place`
-    /// is for this function alone: the beginning of the halt, and what is accounted for it.
+    /// Charges a stalled response to the backlog, and returns true if the connection was evicted to free
+    /// memory. `entry` holds the stall's start time and backlog entry between calls.
     pub(crate) fn is_evicted(
         &self,
         entry: &mut Option<(u64, StalledResponse)>,
@@ -166,7 +168,7 @@ impl ConnectionState {
             return false;
         }
         if entry.as_ref().is_none_or(|(since, _)| *since != stalled) {
-            // The old place goes first: it is the same answer's.
+            // Drop the old entry first, so that the response is not counted twice.
             drop(entry.take());
             *entry = Some((
                 stalled,
@@ -183,14 +185,14 @@ impl ConnectionState {
         self.since.store(self.clock.now(), Ordering::Relaxed);
     }
 
-    /// Bytes of a request have come.
+    /// Records that request bytes arrived.
     pub(crate) fn received(&self) {
         if self.phase.load(Ordering::Relaxed) == IDLE {
             self.enter(READING_HEADERS);
         }
     }
 
-    /// So many bytes were sent; `None` if none could be.
+    /// Records the bytes written; `None` if the write would block.
     fn record_sent(&self, bytes: Option<usize>) {
         let stalled = self.stalled_since.load(Ordering::Relaxed);
         match bytes {
@@ -214,7 +216,7 @@ impl ConnectionState {
     }
 }
 
-/// What a poll for writing sent.
+/// Bytes written by a `poll_write`, or `None` if it is pending.
 fn bytes_written(polled: &Poll<std::io::Result<usize>>) -> Option<usize> {
     match polled {
         Poll::Ready(sent) => Some(sent.as_ref().copied().unwrap_or(0)),
@@ -222,29 +224,29 @@ fn bytes_written(polled: &Poll<std::io::Result<usize>>) -> Option<usize> {
     }
 }
 
-/// A socket that tells its pace.
+/// A socket wrapper that records I/O progress for the connection's timeouts.
 #[derive(Debug)]
 pub(crate) struct TrackedSocket<S> {
     pub(crate) socket: S,
     pub(crate) state: Arc<ConnectionState>,
-    /// What was read already, to be read again.
+    /// Bytes read from the socket but not consumed yet.
     pub(crate) read_ahead: BytesMut,
-    /// An end of what the client sends was passed over.
+    /// The client's EOF has been withheld from hyper.
     pub(crate) eof_deferred: bool,
-    /// Mends what small clients write, once hyper reads.
+    /// Normalizes malformed request lines from minimal clients before hyper parses them.
     lines: RequestLines,
-    /// What was mended and not read yet.
+    /// Normalized bytes that hyper has not read yet.
     normalized: Vec<u8>,
-    /// hyper's buffer, which grows with the longest request.
+    /// Memory charge for hyper's read buffer, which grows to the largest request.
     pub(crate) buffer: Charge,
-    /// Bytes of the present request so far.
+    /// Bytes received of the current request.
     request_bytes: usize,
 }
 
-/// The most that hyper reads ahead.
+/// Maximum size of hyper's read buffer.
 pub(crate) const MAX_BUFFER_BYTES: usize = 64 << 10;
 
-/// Room for the next piece of a request's head.
+/// Read size for request headers.
 const READ_CHUNK_BYTES: usize = 4 << 10;
 
 impl<S> TrackedSocket<S> {
@@ -317,7 +319,7 @@ impl<S: Socket> AsyncRead for TrackedSocket<S> {
             && buffer.remaining() > 0
             && self.state.response_state.load(Ordering::Relaxed) != NO_RESPONSE
         {
-            // The end, which is read again when the answer is sent.
+            // Withhold EOF for now; it is read again after the response is sent.
             self.eof_deferred = true;
             return Poll::Pending;
         }
@@ -336,7 +338,7 @@ impl<S: Socket> AsyncWrite for TrackedSocket<S> {
             self.state.record_sent(bytes_written(&polled));
             return polled;
         };
-        // It is the last answer of the connection, and short: it goes out at once or not at all.
+        // This error response is short and the last on the connection, so a single write attempt is enough.
         let polled = Pin::new(&mut self.socket).poll_write(context, &rewritten);
         polled.map_ok(|_| bytes.len())
     }
@@ -359,7 +361,7 @@ impl<S: Socket> AsyncWrite for TrackedSocket<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<std::io::Result<()>> {
-        // Whoever writes here flushes when nothing is left to write.
+        // Callers flush only after writing everything, so any stall is over.
         self.state.clear_stall();
         if self.state.response_state.load(Ordering::Relaxed) == RESPONSE_QUEUED {
             self.state.response_state.store(NO_RESPONSE, Ordering::Relaxed);
@@ -395,7 +397,7 @@ mod tests {
         assert!(!state.is_stalled());
         state.record_sent(None);
         state.record_sent(Some(MIN_PROGRESS_BYTES - 1));
-        assert!(state.is_stalled(), "each stall is counted for itself");
+        assert!(state.is_stalled(), "progress is counted per stall");
         state.clear_stall();
         assert!(!state.is_stalled());
     }

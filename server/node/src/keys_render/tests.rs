@@ -1,4 +1,4 @@
-//! Commands on a keyspace, and the documents that come of them.
+//! Applies commands to a store and checks the rendered JSON.
 
 use super::{action_only, error, event, get_response};
 use crate::clock::ClockOffsets;
@@ -12,7 +12,7 @@ fn put(path: &str, value: &str) -> Put {
     Put::file(key(path), value.as_bytes())
 }
 
-/// A keyspace whose cluster time began at 1970.
+/// A test store whose cluster time starts at the Unix epoch.
 struct Keys {
     store: Store,
     times: ClockOffsets,

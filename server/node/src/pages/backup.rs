@@ -1,7 +1,7 @@
-//! `GET /berth/backup`: one consistent snapshot of the state as a file in frames (`backup.rs`), made while it is read.
+//! `GET /berth/backup`: streams a consistent snapshot in the framed backup format (`backup.rs`), encoded on the fly.
 //!
-//! It contains every write that was answered before the request. With `?stale=true` it needs no quorum, and may lack
-//! the last of them.
+//! The backup contains every write acknowledged before the request. With `?stale=true` it needs no quorum but
+//! may miss recent writes.
 
 use crate::backup::{BackupBody, BackupHeader, secrets};
 use crate::budget::{Account, StatePin};
@@ -22,10 +22,10 @@ use std::task::{Context, Poll, ready};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::{JoinError, JoinHandle, spawn_blocking};
 
-/// A backup that holds its place among those that are read. Its pieces are made beside the thread that serves all clients, one
-/// ahead of the reader: a fast reader would keep that thread for the whole backup.
+/// A backup response body that holds a concurrency permit. Chunks are encoded on the blocking pool, one ahead
+/// of the reader; otherwise a fast reader would monopolize the thread that serves all clients.
 struct BackupStream {
-    /// None behind the end.
+    /// `None` after the last chunk.
     next: Option<NextChunk>,
     _permit: OwnedSemaphorePermit,
     _state: StatePin,
@@ -39,7 +39,7 @@ fn spawn_next_chunk(mut body: BackupBody) -> NextChunk {
 
 impl http_body::Body for BackupStream {
     type Data = Bytes;
-    /// Only a runtime that ends gives up a piece; the reader sees a broken answer then.
+    /// Occurs only on runtime shutdown; the client then sees a truncated response.
     type Error = JoinError;
 
     fn poll_frame(
@@ -68,7 +68,11 @@ pub(crate) async fn backup(
     let stale = match query.as_deref() {
         None | Some("" | "stale=false") => false,
         Some("stale=true") => true,
-        Some(_) => return Err(RouteError::InvalidParameters("there is nothing but stale=true")),
+        Some(_) => {
+            return Err(RouteError::InvalidParameters(
+                "the only supported parameter is stale=true",
+            ));
+        }
     };
     let permit = Arc::clone(&app.backups).try_acquire_owned();
     let permit = permit.map_err(|_| RouteError::Unavailable("two other backups are being taken"))?;
@@ -82,7 +86,7 @@ pub(crate) async fn backup(
             "there is no quorum; stale=true (berth backup --stale) takes what this member has",
         ));
     }
-    let unavailable = |_| RouteError::Unavailable("the member is busy or ends");
+    let unavailable = |_| RouteError::Unavailable("the member is busy or shutting down");
     let mut snapshot = app.handle.snapshot().await.map_err(unavailable)?;
     let state = account.pin(snapshot.store.view().bytes());
     let id = format!("{:016x}", crate::random::random().unwrap_or_default());
@@ -110,7 +114,7 @@ pub(crate) async fn backup(
     tracing::info!(
         index = backup_header.index,
         raft_index = backup_header.raft_index,
-        "a backup is taken"
+        "taking a backup"
     );
     let body = Body::new(BackupStream {
         next: Some(spawn_next_chunk(BackupBody::new(backup_header, &snapshot.store))),
@@ -122,7 +126,7 @@ pub(crate) async fn backup(
     Ok(([(header::CONTENT_TYPE, content_type), cluster_id], body).into_response())
 }
 
-/// [`secrets::protect`], beside the thread that serves clients.
+/// Runs [`secrets::protect`] on the blocking pool.
 async fn protect(app: &App, store: &mut Store, id: &str) -> Option<bool> {
     let (mut copy, keys, id) = (store.clone(), app.ca_keys.clone(), id.to_owned());
     let protecting = spawn_blocking(move || (secrets::protect(&mut copy, keys.as_deref(), &id), copy));

@@ -1,4 +1,4 @@
-//! `/debug/vars`: what etcd's variables tell and this program has as well. It has no memory statistics of Go's.
+//! `/debug/vars`: the etcd expvars that apply here. Go's memory statistics are omitted.
 
 use crate::pages::process;
 use crate::v2::error::{RouteError, allow};
@@ -28,7 +28,7 @@ pub(crate) async fn vars(State(app): State<Arc<App>>, method: Method) -> Result<
     Ok(([(header::CONTENT_TYPE, json)], format!("{variables:#}\n")).into_response())
 }
 
-/// The page needs no credentials. So it leaves out the values of flags for users, URLs of discovery, and URLs with a password.
+/// This endpoint is unauthenticated, so redact credential flags, discovery URLs, and URLs with a password.
 fn redact_secrets(arguments: impl Iterator<Item = String>) -> Vec<String> {
     const HIDDEN: &str = "REDACTED";
     let mut follows_secret_flag = false;

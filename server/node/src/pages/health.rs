@@ -1,5 +1,5 @@
-//! `/health`: there is a leader, a quorum read succeeds in time, the disk takes what is written, no other cluster misses
-//! this member, and the keys are within their quota and their memory.
+//! `/health`: checks that there is a leader, a quorum read succeeds in time, the disk accepts writes, no
+//! other cluster claims this member, and the keys are within their quota and memory budget.
 
 use crate::budget::SMALL_REQUEST_BYTES;
 use crate::metrics::{Metrics, UNHEALTHY_REASONS};
@@ -12,11 +12,11 @@ use http::{HeaderValue, Method, header};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a healthy member takes at most for a quorum read; beyond, the answer is 503.
+/// A quorum read slower than this fails the health check with 503.
 const QUORUM_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a write to the log may take on a healthy disk. Slow ones take tenths of seconds; one that hangs holds up
-/// everything but reads.
+/// A WAL write slower than this indicates a hung disk, which blocks everything but reads. Merely slow disks
+/// take tenths of a second.
 const MAX_WAL_WRITE_MS: u64 = 5_000;
 
 pub(crate) async fn health(State(app): State<Arc<App>>, method: Method) -> Result<Response, RouteError> {
@@ -36,7 +36,7 @@ pub(crate) async fn health(State(app): State<Arc<App>>, method: Method) -> Resul
     Ok(([(header::CONTENT_TYPE, text)], body).into_response())
 }
 
-/// What is wrong, as a place in [`UNHEALTHY_REASONS`].
+/// The first failing check, as an index into [`UNHEALTHY_REASONS`].
 async fn unhealthy_reason(app: &App) -> Option<usize> {
     let metrics = &app.handle.shared.metrics;
     if app.handle.published().status.leader == 0 {
@@ -61,7 +61,7 @@ async fn unhealthy_reason(app: &App) -> Option<usize> {
     (!matches!(read, Ok(Ok(Ok(()))))).then_some(1)
 }
 
-/// Whether even short writes may be refused.
+/// Whether the store is so full that even small writes may be rejected.
 fn is_full(app: &App) -> bool {
     let (shared, view) = (&app.handle.shared, &app.handle.published().view);
     shared.v3.is_full(view.v3()) || view.bytes() + SMALL_REQUEST_BYTES as u64 > shared.budget.shares.keys

@@ -1,4 +1,4 @@
-//! What the page for people shows of the hosts of a cluster. Somebody else in this process knows them.
+//! Host information for the web UI, supplied by the `HostPages` implementation.
 
 use crate::v2::App;
 use crate::v2::error::{RouteError, allow};
@@ -12,7 +12,8 @@ pub(crate) async fn hosts(app: State<Arc<App>>, method: Method) -> Result<Respon
     page(app, Path(String::new()), method).await
 }
 
-/// What is below them. Logs may have anything in them: they are for root of the store only, who has to be there for that.
+/// Serves a path under `/berth/hosts/`. Container logs may contain secrets, so they require auth to be
+/// enabled and the store's root user.
 pub(crate) async fn page(
     State(app): State<Arc<App>>,
     Path(path): Path<String>,

@@ -1,4 +1,4 @@
-//! `/config/local/log`: the level of the log, while it runs.
+//! `/config/local/log`: changes the log level at runtime.
 
 use crate::config::LogLevel;
 use crate::v2::App;
@@ -10,13 +10,13 @@ use http::{Method, StatusCode};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// More than any document with a level; a longer one is refused.
+/// Request body size limit, ample for any valid request.
 const MAX_BODY_BYTES: usize = 1 << 10;
 
-/// For the document to come.
+/// Timeout for reading the request body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Takes `{"Level":"DEBUG"}`.
+/// Accepts a body such as `{"Level":"DEBUG"}`.
 pub(crate) async fn log_level(
     State(app): State<Arc<App>>,
     method: Method,
@@ -37,11 +37,11 @@ pub(crate) async fn log_level(
     if !control.set(level) {
         return Err(RouteError::LogLevelFixed);
     }
-    tracing::info!(?level, "the level of the log was changed");
+    tracing::info!(?level, "log level changed");
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// The level's name in the document. A document without one has the empty name, as for etcd.
+/// Extracts the level name from the JSON body. A missing field yields an empty name, as in etcd.
 fn level_name(document: &[u8]) -> Option<String> {
     let document: serde_json::Map<String, serde_json::Value> = serde_json::from_slice(document).ok()?;
     let found = document

@@ -1,4 +1,4 @@
-//! `/metrics` in Prometheus' text format: the names that dashboards of etcd's v2 store know, and our own.
+//! `/metrics` in Prometheus text format: the metrics that etcd v2 dashboards expect, plus Berth's own.
 
 use crate::metrics::{Metrics, UNHEALTHY_REASONS};
 use crate::pages::process::ProcessStats;
@@ -12,9 +12,9 @@ use berth_wire::prometheus::{CONTENT_TYPE, Page, seconds};
 use http::header;
 use std::sync::Arc;
 
-/// Answers any method, as etcd does.
+/// Accepts any HTTP method, as etcd does.
 pub(crate) async fn metrics(State(app): State<Arc<App>>) -> Response {
-    // A task that ended early leaves the figures out.
+    // If the task fails, the process metrics default to zero.
     let process = tokio::task::spawn_blocking(ProcessStats::read)
         .await
         .unwrap_or_default();
@@ -40,16 +40,24 @@ fn render(app: &App, process: &ProcessStats) -> String {
     page.into_text()
 }
 
-/// The member and its part in the consensus.
+/// Server and Raft metrics.
 fn server(app: &App, page: &mut Page) {
     let status = app.handle.published().status;
     let counters = &app.handle.shared.metrics;
     let leads = u64::from(status.role == Role::Leader);
     let has_leader = u64::from(status.leader != 0);
     page.gauge("etcd_server_has_leader", "Whether a leader exists.", has_leader);
-    page.gauge("etcd_server_is_leader", "Whether this member leads.", leads);
+    page.gauge(
+        "etcd_server_is_leader",
+        "Whether this member is the leader.",
+        leads,
+    );
     let changes = Metrics::get(&counters.leader_changes);
-    page.counter("etcd_server_leader_changes_seen_total", "Leaders seen.", changes);
+    page.counter(
+        "etcd_server_leader_changes_seen_total",
+        "Leader changes seen.",
+        changes,
+    );
     page.gauge(
         "etcd_server_proposals_committed_total",
         "The last committed log entry.",
@@ -61,17 +69,9 @@ fn server(app: &App, page: &mut Page) {
         status.applied,
     );
     let pending = Metrics::get(&counters.pending);
-    page.gauge(
-        "etcd_server_proposals_pending",
-        "Writes without an answer.",
-        pending,
-    );
+    page.gauge("etcd_server_proposals_pending", "Pending proposals.", pending);
     let failed = Metrics::get(&counters.failed_writes);
-    page.counter(
-        "etcd_server_proposals_failed_total",
-        "Writes without a result.",
-        failed,
-    );
+    page.counter("etcd_server_proposals_failed_total", "Failed proposals.", failed);
     let mut info = |name: &str, help: &str, label: &str, value: &str| {
         page.head("gauge", name, help);
         page.sample(name, &[(label, value)], 1);
@@ -83,31 +83,31 @@ fn server(app: &App, page: &mut Page) {
         "etcd_cluster_version",
         cluster,
         "cluster_version",
-        // etcd leaves the third number out here.
+        // etcd omits the patch version here.
         COMPATIBLE_CLUSTER.trim_end_matches(".0"),
     );
     info("etcd_server_id", "The member's id.", "server_id", &app.member_id);
 }
 
-/// The durable log.
+/// WAL metrics.
 fn log(app: &App, page: &mut Page) {
     let disk = &app.handle.metrics;
     let name = "etcd_disk_wal_fsync_duration_seconds";
-    page.head("histogram", name, "How long syncs of the log take.");
+    page.head("histogram", name, "WAL fsync latency.");
     page.times(name, &[], 1_000, disk.total_fsync_us(), &disk.fsync_histogram());
 }
 
-/// The looks at the health, and the disk, under etcd's names and our own.
+/// Health check and disk metrics, under etcd's names and Berth's.
 fn health(app: &App, page: &mut Page) {
     let counters = &app.handle.shared.metrics;
     let get = Metrics::get;
     let healthy = get(&counters.healthy);
-    page.counter("etcd_server_health_success", "Looks with a good answer.", healthy);
+    page.counter("etcd_server_health_success", "Successful health checks.", healthy);
     let name = "etcd_server_health_failures";
     let failures = counters.unhealthy.iter().map(get).sum::<u64>();
-    page.counter(name, "Looks with a bad answer.", failures);
+    page.counter(name, "Failed health checks.", failures);
     let name = "berth_health_failures_total";
-    page.head("counter", name, "Looks with a bad answer, by the reason.");
+    page.head("counter", name, "Failed health checks, by reason.");
     for (reason, count) in UNHEALTHY_REASONS.iter().zip(&counters.unhealthy) {
         page.sample(name, &[("reason", reason)], get(count));
     }
@@ -120,7 +120,7 @@ fn health(app: &App, page: &mut Page) {
     let write = seconds(counters.write_ms(app.handle.clock.now()).saturating_mul(1_000));
     page.gauge(
         "berth_log_write_seconds",
-        "How long the write to the log takes that goes on.",
+        "Duration of the WAL write in progress.",
         write,
     );
     page.certificate_ends(
@@ -129,34 +129,34 @@ fn health(app: &App, page: &mut Page) {
             .map(|expiry| (expiry.port(), expiry.seconds())),
     );
     let has_space = u64::from(app.handle.has_disk_space());
-    page.gauge("berth_disk_has_room", "Whether the log can grow.", has_space);
+    page.gauge(
+        "berth_disk_has_room",
+        "Whether the WAL has disk space to grow.",
+        has_space,
+    );
     for (name, help, value) in [
-        (
-            "images_total",
-            "Snapshots of the state saved.",
-            get(&counters.snapshots),
-        ),
+        ("images_total", "Snapshots saved.", get(&counters.snapshots)),
         (
             "failed_images_total",
-            "Snapshots of the state that could not be saved.",
+            "Snapshots that failed to save.",
             get(&counters.failed_snapshots),
         ),
-        ("backups_total", "Backups begun.", get(&counters.backups)),
+        ("backups_total", "Backups started.", get(&counters.backups)),
     ] {
         page.counter(&format!("berth_{name}"), help, value);
     }
     let took = seconds(get(&counters.snapshots_us));
     page.counter(
         "berth_images_seconds_total",
-        "How long saving snapshots took together.",
+        "Total time spent saving snapshots.",
         took,
     );
 }
 
-/// A counter of each member: name, help, label and value.
+/// A per-peer counter: name, help text, label name and getter.
 type PeerCounter = (&'static str, &'static str, &'static str, fn(&PeerStats) -> u64);
 
-/// The traffic with the other members under etcd's names; nothing for a member that is alone.
+/// Peer traffic under etcd's metric names. Omitted for a single-member cluster.
 fn network(app: &App, page: &mut Page) {
     let links = app.handle.cluster.links();
     if links.is_empty() {
@@ -167,7 +167,7 @@ fn network(app: &App, page: &mut Page) {
         .map(|(id, link)| (format!("{id:x}"), link.is_up(), link.stats()))
         .collect();
     let name = "etcd_network_active_peers";
-    page.head("gauge", name, "Members that are reached.");
+    page.head("gauge", name, "Whether a peer is connected.");
     for (id, up, _) in &all {
         let labels = [("Local", app.member_id.as_str()), ("Remote", id)];
         page.sample(name, &labels, u64::from(*up));
@@ -197,23 +197,19 @@ fn network(app: &App, page: &mut Page) {
         }
     }
     let name = "etcd_network_peer_round_trip_time_seconds";
-    page.head(
-        "histogram",
-        name,
-        "How long messages to a member take there and back.",
-    );
+    page.head("histogram", name, "Round-trip time to a peer.");
     for (id, _, stats) in &all {
         page.times(name, &[("To", id)], 100, stats.total_us, &stats.histogram);
     }
 }
 
-/// The keyspace under etcd's names.
+/// v2 store metrics, under etcd's names.
 fn store(app: &App, page: &mut Page) {
     let counters = &app.handle.shared.metrics;
     let stats = app.handle.published().view.stats();
     let reads = [
-        ("reads_total", "Gets with a result.", &counters.gets),
-        ("reads_failed_total", "Gets refused.", &counters.failed_gets),
+        ("reads_total", "Successful reads.", &counters.gets),
+        ("reads_failed_total", "Failed reads.", &counters.failed_gets),
     ];
     for (name, help, count) in reads {
         let name = format!("etcd_debugging_store_{name}");
@@ -229,21 +225,21 @@ fn store(app: &App, page: &mut Page) {
         ("compareAndDelete", stats.compare_deletes),
     ];
     let name = "etcd_debugging_store_writes_total";
-    page.head("counter", name, "Writes done.");
+    page.head("counter", name, "Successful writes.");
     for (action, count) in writes {
         page.sample(name, &[("action", action)], count.success);
     }
     let name = "etcd_debugging_store_writes_failed_total";
-    page.head("counter", name, "Writes that the keyspace refused.");
+    page.head("counter", name, "Writes rejected by the store.");
     for (action, count) in writes {
         page.sample(name, &[("action", action)], count.fail);
     }
-    let expired = "Keys whose time was over.";
+    let expired = "Expired keys.";
     page.counter("etcd_debugging_store_expires_total", expired, stats.expired);
     let requests = Metrics::get(&counters.watch_requests);
     page.counter(
         "etcd_debugging_store_watch_requests_total",
-        "Watches asked for.",
+        "Watch requests received.",
         requests,
     );
     let open = Metrics::get(&counters.watchers);
@@ -253,13 +249,13 @@ fn store(app: &App, page: &mut Page) {
 fn process_metrics(app: &App, process: &ProcessStats, page: &mut Page) {
     page.counter(
         "process_cpu_seconds_total",
-        "Processor time of all threads.",
+        "Total CPU time.",
         process.cpu_seconds,
     );
     let started = app.started.unix_timestamp_nanos() / 1_000_000;
     page.gauge(
         "process_start_time_seconds",
-        "When it started, in seconds since 1970.",
+        "Process start time, in seconds since the Unix epoch.",
         format_args!("{}.{:03}", started / 1_000, started % 1_000),
     );
     for (name, help, value) in [
@@ -280,13 +276,13 @@ fn process_metrics(app: &App, process: &ProcessStats, page: &mut Page) {
     }
 }
 
-/// What this member is and holds, under our own names.
+/// Raft and store state, under Berth's metric names.
 fn berth_state(app: &App, page: &mut Page) {
     let published = app.handle.published();
     let (status, view) = (published.status, &published.view);
     let leads = u64::from(status.role == Role::Leader);
     for (name, help, value) in [
-        ("raft_is_leader", "Whether this member leads.", leads),
+        ("raft_is_leader", "Whether this member is the leader.", leads),
         ("raft_term", "The current term.", status.term),
         (
             "raft_applied_index",
@@ -302,7 +298,7 @@ fn berth_state(app: &App, page: &mut Page) {
         ("store_index", "The index of the last change.", view.index()),
         (
             "store_nodes",
-            "Keys and directories, also hidden.",
+            "Keys and directories, including hidden ones.",
             view.len() as u64,
         ),
     ] {
@@ -310,7 +306,7 @@ fn berth_state(app: &App, page: &mut Page) {
     }
 }
 
-/// Which members vote.
+/// Voter status of each member.
 fn votes(app: &App, page: &mut Page) {
     let membership = app.handle.cluster.membership();
     if membership.is_empty() {
@@ -320,7 +316,7 @@ fn votes(app: &App, page: &mut Page) {
     page.head(
         "gauge",
         name,
-        "Whether a member votes; one that was added does not before it has caught up.",
+        "Whether a member is a voter; new members are learners until they catch up.",
     );
     for id in membership.members.keys().filter(|id| membership.contains(**id)) {
         let votes = u64::from(membership.is_voter(*id));
@@ -328,13 +324,13 @@ fn votes(app: &App, page: &mut Page) {
     }
 }
 
-/// The other members as this one reaches them; nothing for a member that is alone.
+/// Peer connectivity metrics. Omitted for a single-member cluster.
 fn peer_connectivity(app: &App, page: &mut Page) {
     let links = app.handle.cluster.links();
     if links.is_empty() {
         return;
     }
-    page.head("gauge", "berth_peer_reached", "Whether messages reach a member.");
+    page.head("gauge", "berth_peer_reached", "Whether a peer is reachable.");
     for (id, link) in links.iter() {
         page.sample(
             "berth_peer_reached",
@@ -343,11 +339,7 @@ fn peer_connectivity(app: &App, page: &mut Page) {
         );
     }
     let name = "berth_peer_round_trip_seconds";
-    page.head(
-        "gauge",
-        name,
-        "The last time that a message to a member took there and back.",
-    );
+    page.head("gauge", name, "Latest round-trip time to a peer.");
     for (id, link) in links.iter() {
         page.sample(
             name,
@@ -362,27 +354,31 @@ fn peer_connectivity(app: &App, page: &mut Page) {
     }
 }
 
-/// What it did, under our own names.
+/// Request, WAL, memory and connection metrics, under Berth's names.
 fn berth_traffic(app: &App, page: &mut Page) {
     let counters = &app.handle.shared.metrics;
     let disk = &app.handle.metrics;
     let get = Metrics::get;
     for (name, help, value) in [
-        ("store_gets_total", "Gets with a result.", get(&counters.gets)),
+        ("store_gets_total", "Successful reads.", get(&counters.gets)),
         (
             "store_failed_gets_total",
-            "Gets refused.",
+            "Failed reads.",
             get(&counters.failed_gets),
         ),
-        ("store_writes_total", "Writes taken.", get(&counters.writes)),
+        ("store_writes_total", "Writes accepted.", get(&counters.writes)),
         (
             "store_refused_writes_total",
-            "Writes turned away.",
+            "Writes rejected.",
             get(&counters.refused_writes),
         ),
         ("log_batches_total", "Writes to the log.", get(&counters.batches)),
-        ("log_entries_total", "Entries in them.", get(&counters.entries)),
-        ("log_fsyncs_total", "Syncs of the log.", disk.fsyncs()),
+        (
+            "log_entries_total",
+            "Entries written to the log.",
+            get(&counters.entries),
+        ),
+        ("log_fsyncs_total", "WAL fsyncs.", disk.fsyncs()),
         (
             "log_bytes_total",
             "Bytes written to the log.",
@@ -390,12 +386,12 @@ fn berth_traffic(app: &App, page: &mut Page) {
         ),
         (
             "http_cut_connections_total",
-            "Connections cut for being slow.",
+            "Connections closed for being slow or to reclaim memory.",
             get(&counters.evicted_connections),
         ),
         (
             "http_refused_connections_total",
-            "Connections closed since their address has too many.",
+            "Connections rejected by the per-address limit.",
             get(&counters.refused_connections),
         ),
     ] {
@@ -404,7 +400,7 @@ fn berth_traffic(app: &App, page: &mut Page) {
     for (name, help, value) in [
         (
             "memory_budget_bytes",
-            "Memory that the store plans with.",
+            "Memory budget of the store.",
             app.handle.shared.limits.memory,
         ),
         (
@@ -430,7 +426,7 @@ fn berth_traffic(app: &App, page: &mut Page) {
         ),
         (
             "http_waiting_bytes",
-            "Bytes of answers and events that wait for slow readers.",
+            "Bytes of responses and events buffered for slow readers.",
             app.handle.shared.backlog.bytes() as u64,
         ),
         (

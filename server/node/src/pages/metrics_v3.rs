@@ -1,4 +1,4 @@
-//! The figures of the v3 API, under the names that etcd's dashboards and alerts know.
+//! v3 API metrics, under the names that etcd dashboards and alerts expect.
 
 use crate::metrics::Metrics;
 use crate::v2::App;
@@ -22,14 +22,14 @@ fn keyspace(app: &App, page: &mut Page) {
     for (name, help, value) in [
         (
             "server_quota_backend_bytes",
-            "The quota of v3.",
+            "The v3 storage quota.",
             shared.limits.v3.quota_bytes,
         ),
         ("mvcc_db_total_size_in_bytes", size, keyspace.bytes()),
         ("mvcc_db_total_size_in_use_in_bytes", size, keyspace.bytes()),
         (
             "debugging_mvcc_keys_total",
-            "Keys of v3.",
+            "Number of v3 keys.",
             keyspace.key_count() as u64,
         ),
         (
@@ -44,17 +44,17 @@ fn keyspace(app: &App, page: &mut Page) {
         ),
         (
             "debugging_mvcc_watcher_total",
-            "Open watches of v3.",
+            "Open v3 watches.",
             watchers as u64,
         ),
         (
             "debugging_mvcc_slow_watcher_total",
-            "Watches that read the history.",
+            "Watches catching up from history.",
             slow as u64,
         ),
         (
             "debugging_mvcc_pending_events_total",
-            "Events that wait for a watch.",
+            "Events queued for watches.",
             pending as u64,
         ),
     ] {
@@ -66,7 +66,7 @@ fn keyspace(app: &App, page: &mut Page) {
         ("mvcc_delete_total", "Deletes applied.", counts.deletes),
         (
             "mvcc_txn_total",
-            "Transactions applied, lone puts and deletes included.",
+            "Transactions applied, including single puts and deletes.",
             counts.txns,
         ),
         (
@@ -76,7 +76,7 @@ fn keyspace(app: &App, page: &mut Page) {
         ),
         (
             "debugging_server_lease_expired_total",
-            "Leases whose time was over.",
+            "Expired leases.",
             counts.expired_leases,
         ),
     ] {
@@ -90,22 +90,22 @@ fn traffic(app: &App, page: &mut Page) {
         ("mvcc_range_total", "Ranges read.", &counts.ranges),
         (
             "debugging_mvcc_events_total",
-            "Events that watches got.",
+            "Events sent to watches.",
             &counts.events,
         ),
         (
             "debugging_lease_renewed_total",
-            "Renewals answered.",
+            "Lease renewals.",
             &counts.renewals,
         ),
         (
             "network_client_grpc_received_bytes_total",
-            "Bytes of v3's requests.",
+            "Bytes of v3 requests.",
             &counts.received_bytes,
         ),
         (
             "network_client_grpc_sent_bytes_total",
-            "Bytes of v3's answers.",
+            "Bytes of v3 responses.",
             &counts.sent_bytes,
         ),
     ] {
@@ -113,7 +113,7 @@ fn traffic(app: &App, page: &mut Page) {
     }
 }
 
-/// Of the methods that were called, as gRPC or as JSON.
+/// Per-method RPC counters, for methods called over gRPC or the JSON gateway.
 fn calls(app: &App, page: &mut Page) {
     let Some(all) = app.handle.shared.v3.counts.calls.get() else {
         return;
@@ -127,12 +127,12 @@ fn calls(app: &App, page: &mut Page) {
         ]
     };
     let name = "grpc_server_started_total";
-    page.head("counter", name, "Calls begun.");
+    page.head("counter", name, "RPCs started.");
     for counts in called() {
         page.sample(name, &labels(counts), Metrics::get(&counts.started));
     }
     let name = "grpc_server_handled_total";
-    page.head("counter", name, "Calls ended, by their code.");
+    page.head("counter", name, "RPCs completed, by status code.");
     for counts in called() {
         let by_code = CODES.into_iter().zip(counts.handled.iter().map(Metrics::get));
         for (code, count) in by_code.filter(|(code, count)| *count > 0 || *code == "OK") {

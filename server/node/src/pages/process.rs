@@ -1,4 +1,4 @@
-//! What the kernel says of this process, for the metrics page.
+//! Process statistics from the kernel, for `/metrics`.
 
 use rustix::time::{ClockId, clock_gettime};
 use std::fs;
@@ -6,10 +6,10 @@ use std::path::Path;
 
 const FD_DIR: &str = "/proc/self/fd";
 
-/// Figures of the process; 0 where the kernel does not say.
+/// Process resource usage; 0 where unavailable.
 #[derive(Debug, Default)]
 pub(crate) struct ProcessStats {
-    /// Seconds of all processors, of all threads.
+    /// Total CPU time of all threads.
     pub(crate) cpu_seconds: f64,
     pub(crate) resident_bytes: u64,
     pub(crate) virtual_bytes: u64,
@@ -18,7 +18,7 @@ pub(crate) struct ProcessStats {
 }
 
 impl ProcessStats {
-    /// Reads files of the kernel: not for a thread that others wait for.
+    /// Reads from `/proc`. Blocks, so do not call it on an async worker thread.
     pub(crate) fn read() -> ProcessStats {
         let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
         let bytes = |name| parse_field(&status, name).unwrap_or(0).saturating_mul(1024);
@@ -38,13 +38,16 @@ pub(crate) fn max_descriptors() -> u64 {
     parse_field(&limits, "Max open files").unwrap_or(0)
 }
 
-#[expect(clippy::cast_precision_loss, reason = "microseconds of 285 years fit")]
+#[expect(
+    clippy::cast_precision_loss,
+    reason = "f64 keeps microsecond precision for 285 years"
+)]
 fn cpu_seconds() -> f64 {
     let time = clock_gettime(ClockId::ProcessCPUTime);
     time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
 }
 
-/// Newer kernels tell the number as the directory's size; others have it counted.
+/// Newer kernels report the count as the size of `/proc/self/fd`; otherwise count its entries.
 fn open_descriptors() -> u64 {
     match fs::metadata(Path::new(FD_DIR)) {
         Ok(directory) if directory.len() > 0 => directory.len(),
@@ -52,7 +55,7 @@ fn open_descriptors() -> u64 {
     }
 }
 
-/// The first number after a name at the beginning of a line.
+/// The first number on the line that starts with `name`.
 fn parse_field(text: &str, name: &str) -> Option<u64> {
     let rest = text.lines().find_map(|line| line.strip_prefix(name))?;
     rest.split_whitespace().next()?.parse().ok()

@@ -1,4 +1,4 @@
-//! `/ui`: a page for people. Its files are a part of the program; what it shows, it asks for as any client does.
+//! `/ui`: the web UI. Its assets are embedded in the binary, and it fetches data through the regular client API.
 
 use crate::v2::error::{self, RouteError, allow};
 use axum::extract::Path;
@@ -10,11 +10,11 @@ const SCRIPT: &str = "text/javascript; charset=utf-8";
 const STYLE: &str = "text/css; charset=utf-8";
 const SVG: &str = "image/svg+xml";
 
-/// Nothing comes from elsewhere, no text becomes a script or markup, and no other page may hold this one in a frame.
+/// Content Security Policy: same-origin resources only, no conversion of strings to script or HTML, and no framing.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
     base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
 
-/// A file of the page.
+/// An embedded static asset.
 struct File {
     name: &'static str,
     kind: &'static str,
@@ -33,7 +33,7 @@ const PAGE: File = File {
     text: include_str!("ui/page.html"),
 };
 
-/// What the page loads.
+/// The assets that the UI page loads.
 const FILES: &[File] = &files! {
     "api.js" SCRIPT,
     "catalog.js" SCRIPT,
@@ -65,18 +65,18 @@ const FILES: &[File] = &files! {
     "value.js" SCRIPT,
 };
 
-/// The page. It names its files relative to this path, so that it also works below a prefix of somebody's proxy.
+/// Serves the UI's HTML. Asset URLs are relative, so it also works under a reverse proxy's path prefix.
 pub(crate) async fn page(method: Method, headers: HeaderMap) -> Result<Response, RouteError> {
     allow(&method, "GET,HEAD")?;
     Ok(PAGE.respond(&headers))
 }
 
-/// With a slash behind it the path has other neighbours.
+/// Redirects `/ui/` to `/ui`, because a trailing slash would break the relative asset URLs.
 pub(crate) async fn redirect_trailing_slash(method: Method, uri: Uri) -> Response {
     error::redirect("../ui", uri.query(), &method).map(axum::body::Body::new)
 }
 
-/// A file of the page.
+/// Serves a static asset.
 pub(crate) async fn file(
     Path(name): Path<String>,
     method: Method,
@@ -90,7 +90,7 @@ pub(crate) async fn file(
 }
 
 impl File {
-    /// Changes when the file does.
+    /// An ETag derived from the content.
     fn etag(&self) -> String {
         format!(
             "\"{:08x}-{:x}\"",
@@ -99,7 +99,7 @@ impl File {
         )
     }
 
-    /// The file, or that the browser has it. Browsers ask each time: after an upgrade all files are of the new version.
+    /// Responds with the asset or 304. Browsers always revalidate, so they never mix asset versions after an upgrade.
     fn respond(&self, request: &HeaderMap) -> Response {
         let tag = self.etag();
         let cached_tags = request.get_all(header::IF_NONE_MATCH).iter();
@@ -179,7 +179,7 @@ mod tests {
         for file in scripts() {
             assert!(
                 file.text.starts_with("// "),
-                "{} does not say what it is for",
+                "{} has no header comment",
                 file.name
             );
             for api in forbidden {

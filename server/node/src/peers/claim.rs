@@ -1,5 +1,6 @@
-//! Whether a living cluster takes this member for one of its own, though it is none: it was restored from a backup while the
-//! others went on. What it has is old then, and what was written here would be lost, so it serves no client until it is mended.
+//! Detects that a live cluster with a different ID claims this member, as when it was restored from a backup
+//! while its peers kept running. Its data is then stale and new writes would be lost, so it serves no clients
+//! until repaired.
 
 use crate::config::InitialCluster;
 use crate::disk::ClaimMarker;
@@ -12,29 +13,29 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-/// Who takes this member for one of another cluster calls at least once a second; after this time it does so no more.
+/// A claim expires after this long without a connection attempt. A claiming peer retries at least once a second.
 const CLAIM_EXPIRY_MS: Millis = 10_000;
 
-/// How long a member that has met nobody yet waits for the others before it serves clients. Those that live answer in
-/// milliseconds; one that answers later still calls.
+/// How long a member with no known peers probes the configured ones before serving clients. Live peers
+/// respond in milliseconds; slower ones are detected when they connect.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What is known of that.
+/// Whether another cluster claims this member.
 #[derive(Debug)]
 pub(crate) struct Claim {
-    /// When a member of another cluster last took this one for one of its own, on the clock.
+    /// Monotonic time of the last claim by another cluster.
     last: Mutex<Option<Millis>>,
-    /// No client is served, also after the next start.
+    /// Client requests are rejected. Persists across restarts.
     blocks_clients: AtomicBool,
     marker: ClaimMarker,
 }
 
-/// Who takes this member for which one.
+/// The peer from another cluster that claims this member.
 struct Claimant {
     cluster: u64,
     name: String,
     client_urls: Vec<String>,
-    /// The id that this member has there.
+    /// This member's ID in the claiming cluster.
     claimed_id: u64,
 }
 
@@ -53,20 +54,20 @@ impl Claim {
 }
 
 impl Cluster {
-    /// Whether clients may be answered from what this member has.
+    /// Whether this member may serve its data to clients.
     pub(crate) fn serves_clients(&self) -> bool {
         !self.claim.blocks_clients.load(Ordering::Relaxed)
     }
 
-    /// Whether another cluster, of which a majority lives, takes this member for one of its own: it was restored from a backup,
-    /// or its data directory is not the one that it had.
+    /// Whether another cluster with a quorum claims this member, because it was restored from a backup or its
+    /// data directory was replaced.
     pub(crate) fn is_claimed(&self) -> bool {
         let last = *locked(&self.claim.last);
         let now = self.clock.now();
         !self.serves_clients() || last.is_some_and(|at| now.saturating_sub(at) < CLAIM_EXPIRY_MS)
     }
 
-    /// A member of another cluster calls, of which a majority lives. Blocks, the first time.
+    /// Records a hello from another cluster that has a quorum. Blocks on a disk write the first time.
     pub(super) fn record_foreign_hello(&self, hello: &Hello) {
         self.record_claim(&Claimant {
             cluster: hello.cluster,
@@ -78,7 +79,7 @@ impl Cluster {
 
     fn record_claim(&self, claimant: &Claimant) {
         *locked(&self.claim.last) = Some(self.clock.now());
-        // With others and a leader this is a cluster that lives: whoever calls has the wrong URL.
+        // If our own cluster has several members and a leader, it is live, and the caller just has the wrong URL.
         let is_live = self.is_multi_member() && self.has_leader.load(Ordering::Relaxed);
         if is_live || self.claim.blocks_clients.swap(true, Ordering::Relaxed) {
             return;
@@ -87,11 +88,11 @@ impl Cluster {
         tracing::error!("no client is served: {text}");
         if let Err(error) = self.claim.marker.write(&format!("{text}\n")) {
             let error = &error as &dyn std::error::Error;
-            tracing::error!(error, "that is not noted for the next start");
+            tracing::error!(error, "cannot write the claim marker file");
         }
     }
 
-    /// What the operator does next.
+    /// Recovery instructions for the operator.
     fn recovery_instructions(&self, claimant: &Claimant) -> String {
         let Claimant {
             cluster,
@@ -108,27 +109,29 @@ impl Cluster {
         let own = &self.local_member.name;
         let peer_url = self.local_member.peer_urls.first().map_or("URL", String::as_str);
         format!(
-            "cluster {cluster:x} takes this member for one of its own, but its data are those of another one, as after a restore of \
-             a backup. To have it back there, stop it, run \"berth {endpoints}member remove {claimed_id:x}\" and \"berth \
-             {endpoints}member add {own} {peer_url}\", delete {data}, and start it as the last command says ({name} told of it). \
-             To keep it as a cluster of its own, remove it there, delete {}, and start it again",
+            "cluster {cluster:x} claims this member, but its data belongs to another cluster, for example \
+             after restoring a backup. To rejoin, stop it, run \"berth {endpoints}member remove \
+             {claimed_id:x}\" and \"berth {endpoints}member add {own} {peer_url}\", delete {data}, and start \
+             it as the last command says (reported by {name}). To keep it as a cluster of its own, remove it \
+             there, delete {}, and start it again",
             marker.display()
         )
     }
 
-    /// This cluster has others and a leader: it is the one that lives. Blocks if it was taken for another one before.
+    /// Clears the claim once our own cluster has several members and a leader. Blocks if the marker file must
+    /// be removed.
     pub(super) fn clear_claim(&self) {
         if self.is_multi_member() && self.claim.blocks_clients.swap(false, Ordering::Relaxed) {
-            tracing::info!("clients are served: this member's own cluster has a majority");
+            tracing::info!("serving clients again: this member's own cluster has a quorum");
             if let Err(error) = self.claim.marker.remove() {
                 let error = &error as &dyn std::error::Error;
-                tracing::error!(error, "the file \"claimed\" is still there");
+                tracing::error!(error, "the file \"claimed\" could not be removed");
             }
         }
     }
 
-    /// Asks those that the flags name whether this member is one of theirs, if it has a past and has met nobody, as after a restore:
-    /// clients would read old values before the others call.
+    /// Asks the configured peers whether they claim this member, if it has data but no known peers, as after
+    /// a restore. Otherwise clients could read stale values before the peers connect.
     pub(crate) async fn probe_for_claims(self: &Arc<Cluster>, initial: Option<&InitialCluster>) {
         let Some(initial) = initial.filter(|_| self.known_peers.is_empty()) else {
             return;
@@ -156,12 +159,12 @@ impl Cluster {
         };
         if let Ok(Some(claimant)) = timeout(PROBE_TIMEOUT, first_claim).await {
             let cluster = Arc::clone(self);
-            // Its end is waited for, and a panic was told of.
+            // Wait for completion; a panic has already been logged.
             drop(tokio::task::spawn_blocking(move || cluster.record_claim(&claimant)).await);
         }
     }
 
-    /// Who answers for a cluster that lives and lists this member's place.
+    /// The claimant, if `info` describes a cluster that has a leader and lists this member's peer URL.
     fn claimant(&self, info: ClusterInfo) -> Option<Claimant> {
         let is_own = |urls: &[String]| urls.iter().any(|url| self.local_member.peer_urls.contains(url));
         let (own, others): (Vec<_>, Vec<_>) = info

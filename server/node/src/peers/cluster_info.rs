@@ -1,4 +1,4 @@
-//! Who is in the cluster: the question of one who is about to join it, and the answer.
+//! The cluster info request, which a joining member uses to fetch the member list.
 
 use crate::peers::frame::{self, FrameError, FrameKind, Refuse, RejectReason, VERSIONS};
 use crate::peers::listener::{self, InboundError};
@@ -13,36 +13,37 @@ use std::time::Duration;
 use tokio::io::AsyncWrite;
 use tokio::time::timeout;
 
-/// A question and its answer take no longer.
+/// Timeout for a complete cluster info request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The first frame of a connection that only asks.
+/// A request for the member list, sent instead of a hello.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClusterInfoRequest {
     pub(crate) protocol: String,
     pub(crate) versions: (u16, u16),
 }
 
-/// The answer: the membership as the member that was asked knows it; empty if it does not know it yet.
+/// The membership as known to the responding member; empty if it has none yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClusterInfo {
     pub(crate) cluster: u64,
-    /// Of the forming of the cluster, where that is known.
+    /// The initial cluster token, if known.
     pub(crate) token: Option<String>,
     pub(crate) members: Vec<MemberInfo>,
-    /// It has a leader, so a majority of it lives. Members of early versions do not say it.
+    /// Whether the cluster has a leader, and thus a quorum. Not sent by older versions.
     #[serde(default)]
     pub(crate) led: bool,
 }
 
-/// A member in an answer.
+/// A member in a cluster info response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MemberInfo {
     pub(crate) id: u64,
     pub(crate) name: String,
     pub(crate) peer_urls: Vec<String>,
     pub(crate) client_urls: Vec<String>,
-    /// The peer URLs that it has given the member that was asked. Without a leader the membership cannot follow them.
+    /// The peer URLs from the member's latest handshake with the responder. Without a leader, the membership
+    /// cannot be updated to match.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) heard_urls: Vec<String>,
 }
@@ -58,7 +59,7 @@ impl From<MemberInfo> for Member {
     }
 }
 
-/// Asks the member at a URL.
+/// Fetches the cluster info from a peer URL.
 pub(crate) async fn fetch_cluster_info(url: &str, tls: Option<&Arc<Tls>>) -> Result<ClusterInfo, LinkError> {
     match timeout(REQUEST_TIMEOUT, exchange(url, tls)).await {
         Ok(info) => info,
@@ -66,8 +67,8 @@ pub(crate) async fn fetch_cluster_info(url: &str, tls: Option<&Arc<Tls>>) -> Res
     }
 }
 
-/// Asks the members that can be reached where another one is. If it and this one have both got new addresses, neither can call the
-/// other, and without the leader this one does not read the new address in the log.
+/// Asks reachable peers for a member's current URLs. If both it and this member changed address, neither can
+/// dial the other, and without the leader this member cannot learn the new address from the log.
 pub(super) async fn discover_peer_urls(cluster: Arc<Cluster>, id: u64) {
     let (known, mut found) = (cluster.direct_peer_urls(id), Vec::new());
     for link in cluster
@@ -113,7 +114,7 @@ async fn exchange(url: &str, tls: Option<&Arc<Tls>>) -> Result<ClusterInfo, Link
     Ok(serde_json::from_slice(&bytes).map_err(FrameError::Document)?)
 }
 
-/// Answers a question.
+/// Responds to a cluster info request.
 pub(crate) async fn serve(
     socket: &mut (impl AsyncWrite + Unpin),
     cluster: &Cluster,

@@ -1,4 +1,4 @@
-//! A change of the membership on its way to the leader: one connection, one question, one answer.
+//! Forwards a membership change to the leader: one request and one response on a dedicated connection.
 
 use crate::membership::{ChangeOutcome, MembershipChange};
 use crate::peers::frame::{self, FrameError, FrameKind, StreamKind};
@@ -11,12 +11,13 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-/// The change follows the hello at once.
+/// Timeout for the request frame, which directly follows the handshake.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// Changes on their way at a time; further ones wait.
+/// Maximum concurrently forwarded changes; further ones wait.
 pub(crate) const MAX_IN_FLIGHT: usize = 8;
 
-/// Asks the leader. What was not sent may be asked again; what was, and got no answer, may have been done.
+/// Sends a change to the leader. An unsent request can be retried; a sent request with no response has an
+/// unknown outcome.
 pub(crate) async fn send_to_leader(
     cluster: &Arc<Cluster>,
     leader: u64,
@@ -33,14 +34,14 @@ pub(crate) async fn send_to_leader(
         Ok(socket) => socket,
         Err(error) => {
             let error = &error as &dyn std::error::Error;
-            tracing::debug!(member = %format_args!("{leader:x}"), error, "the leader cannot be asked");
+            tracing::debug!(member = %format_args!("{leader:x}"), error, "cannot connect to the leader");
             return ChangeOutcome::Again;
         }
     };
     match timeout(limit, exchange(&mut socket, request)).await {
         Ok(Ok(outcome)) => outcome,
         Ok(Err(error)) => {
-            tracing::warn!(member = %format_args!("{leader:x}"), %error, "no answer from the leader");
+            tracing::warn!(member = %format_args!("{leader:x}"), %error, "no response from the leader");
             ChangeOutcome::Open
         }
         Err(_) => ChangeOutcome::Open,
@@ -61,7 +62,7 @@ async fn exchange(
     Ok(serde_json::from_slice(&bytes)?)
 }
 
-/// Takes another member's request.
+/// Handles a membership change forwarded by a peer.
 pub(crate) async fn serve(
     socket: &mut (impl AsyncRead + AsyncWrite + Unpin),
     cluster: &Cluster,
@@ -72,7 +73,7 @@ pub(crate) async fn serve(
         return Err(FrameError::Unexpected(kind).into());
     }
     let request: MembershipChange = serde_json::from_slice(&bytes).map_err(FrameError::Document)?;
-    // The replica answers in its own time, and a loop that has ended answers with its end.
+    // No timeout is needed: the replica has its own, and a stopped event loop drops the reply channel.
     let outcome = cluster.submit_change(request).await;
     bytes.clear();
     frame::put_json(&mut bytes, FrameKind::Verdict, &outcome);
@@ -80,7 +81,7 @@ pub(crate) async fn serve(
 }
 
 impl Cluster {
-    /// Gives a change to this member's own replica.
+    /// Submits a change to the local replica.
     pub(crate) async fn submit_change(&self, request: MembershipChange) -> ChangeOutcome {
         let (reply_tx, outcome) = oneshot::channel();
         if !self.inbox.try_submit(Request::Change { request, reply_tx }) {

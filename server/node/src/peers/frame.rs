@@ -1,5 +1,4 @@
-//! Frames between members: length, checksum, kind, payload. Each kind has its own largest size, which is looked at before
-//! any memory is taken.
+//! Peer protocol framing: length, checksum, kind, payload. Each kind has a size limit, checked before allocating.
 
 use berth_replica::{MAX_MESSAGE_BYTES, Member};
 use berth_store::CHUNK_BYTES;
@@ -7,62 +6,62 @@ use serde::{Deserialize, Serialize};
 use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
-/// The versions of the protocol that this program speaks. Two members agree on the highest that both speak. It tells also which
-/// commands a member knows: those up to this [`berth_store::Kind::level`].
+/// The supported range of protocol versions. Peers negotiate the highest common one, which is also the
+/// highest [`berth_store::Kind::level`] of commands that both support.
 pub(crate) const VERSIONS: (u16, u16) = (1, 4);
 
-/// Names the protocol in a hello, so that a stranger's bytes are not taken for one.
+/// Protocol identifier in the hello frame, to reject unrelated traffic.
 const PROTOCOL: &str = "berth-peer";
 
-/// A hello with the longest name and URLs that a member may have, and the answer to it.
+/// Fits a hello or its response with the longest allowed name and URLs.
 const MAX_HELLO_BYTES: usize = 32 << 10;
 
-/// As many members as a cluster may have, each with the longest name and URLs.
+/// Fits a maximum-size member list with the longest allowed names and URLs.
 const MAX_MEMBERSHIP_BYTES: usize = 1 << 20;
 
-/// The longest text that goes with a refusal or a failure.
+/// Size limit for rejection and failure messages.
 const MAX_TEXT_BYTES: usize = 1 << 10;
 
 /// Length, checksum, kind.
 pub(crate) const HEADER_BYTES: usize = 9;
 
-/// Memory for a payload is taken in steps of this size, as the bytes come.
+/// The payload buffer grows in steps of this size as bytes arrive.
 const STEP_BYTES: usize = 64 << 10;
 
-/// What a frame carries.
+/// The frame type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FrameKind {
-    /// Who calls, and what for. The first frame of a connection.
+    /// The first frame of a connection: the caller's identity and the stream type.
     Hello,
-    /// The call is taken.
+    /// The handshake is accepted.
     Accept,
-    /// It is not; the connection ends.
+    /// The handshake is rejected, and the connection closes.
     Refuse,
-    /// Are you there?
+    /// A liveness probe.
     Ping,
-    /// Yes; the payload is the ping's.
+    /// The reply to a ping, echoing its payload.
     Pong,
-    /// A message of Raft.
+    /// A Raft message.
     Message,
-    /// The receiver has left the cluster for ever.
+    /// Tells the receiver that it was removed from the cluster.
     Removed,
-    /// The snapshot message whose state follows.
+    /// Raft's snapshot message; the snapshot's chunks follow.
     Snapshot,
-    /// A piece of a snapshot, behind its number.
+    /// A snapshot chunk, prefixed with its sequence number.
     Chunk,
-    /// The number of pieces and the checksum of all of them.
+    /// The end of a snapshot: the chunk count and overall checksum.
     End,
-    /// The snapshot is whole.
+    /// The snapshot was received intact.
     Done,
-    /// The snapshot is not wanted, or is not whole.
+    /// The snapshot was rejected or is incomplete.
     Failed,
-    /// Who is in the cluster? The first frame of a connection that only asks.
+    /// A request for the member list, sent instead of a hello.
     Question,
-    /// The members.
+    /// The response with the member list.
     ClusterInfo,
-    /// A change of the membership that a client asks for.
+    /// A forwarded membership change request.
     MembershipChange,
-    /// What became of it.
+    /// The outcome of a membership change.
     Verdict,
 }
 
@@ -97,25 +96,25 @@ impl FrameKind {
 /// Why a frame cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FrameError {
-    #[error("the connection broke")]
+    #[error("connection failed")]
     Io(#[from] io::Error),
-    #[error("frame of the unknown kind {0}")]
+    #[error("unknown frame kind {0}")]
     Kind(u8),
     #[error("frame of kind {kind:?} with {bytes} bytes")]
     Size { kind: FrameKind, bytes: usize },
-    #[error("checksum of a frame does not match")]
+    #[error("frame checksum mismatch")]
     Checksum,
-    #[error("not a frame but an HTTP request")]
+    #[error("expected a frame, got an HTTP request")]
     Http,
-    #[error("a document cannot be read")]
+    #[error("invalid JSON payload")]
     Document(#[from] serde_json::Error),
-    #[error("frame of kind {0:?} out of place")]
+    #[error("unexpected frame of kind {0:?}")]
     Unexpected(FrameKind),
 }
 
-/// Adds a frame.
+/// Appends an encoded frame.
 pub(crate) fn put(out: &mut Vec<u8>, kind: FrameKind, payload: &[u8]) {
-    // Payloads are bounded far below 4 GiB; one that is not would be refused by its receiver.
+    // Payloads are limited to far below 4 GiB, and the receiver would reject a larger one.
     let length = u32::try_from(payload.len()).unwrap_or(u32::MAX);
     out.extend_from_slice(&length.to_be_bytes());
     out.extend_from_slice(&checksum(kind.byte(), payload).to_be_bytes());
@@ -123,9 +122,9 @@ pub(crate) fn put(out: &mut Vec<u8>, kind: FrameKind, payload: &[u8]) {
     out.extend_from_slice(payload);
 }
 
-/// Adds a frame with a document.
+/// Appends a frame with a JSON payload.
 pub(crate) fn put_json(out: &mut Vec<u8>, kind: FrameKind, document: &impl Serialize) {
-    // Documents of strings and numbers can always be written.
+    // Serializing strings and numbers cannot fail.
     put(out, kind, &serde_json::to_vec(document).unwrap_or_default());
 }
 
@@ -133,8 +132,7 @@ fn checksum(kind: u8, payload: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&[kind]), payload)
 }
 
-/// Reads the next frame; its payload is in `payload` then. To give up on the way loses bytes of the stream: whoever does
-/// so must not read on.
+/// Reads the next frame into `payload`. Not cancel safe: after cancellation, the stream must not be read again.
 pub(crate) async fn read(
     from: &mut (impl AsyncRead + Unpin),
     payload: &mut Vec<u8>,
@@ -142,8 +140,8 @@ pub(crate) async fn read(
     read_filtered(from, payload, |_| true).await
 }
 
-/// The same of a caller that nobody knows yet: what may not come first is refused before memory is taken for it. Of an HTTP
-/// client the first bytes are in `payload`.
+/// Reads the first frame from an unverified caller, rejecting non-initial frame kinds before allocating. For
+/// an HTTP client, the bytes already read are left in `payload`.
 pub(crate) async fn read_first(
     from: &mut (impl AsyncRead + Unpin),
     payload: &mut Vec<u8>,
@@ -188,23 +186,23 @@ async fn read_filtered(
     Ok(kind)
 }
 
-/// What a connection is for.
+/// The purpose of a peer connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum StreamKind {
-    /// Heartbeats, votes, reads, answers: small, and not to wait behind large ones.
+    /// Heartbeats, votes, reads and responses: small messages that must not queue behind large ones.
     Control,
     /// Appends and forwarded writes.
     Bulk,
     /// One snapshot.
     #[serde(rename = "image")]
     Snapshot,
-    /// One change of the membership.
+    /// One membership change.
     #[serde(rename = "wish")]
     MembershipChange,
 }
 
-/// What a member says about itself.
+/// A member's self-reported name and URLs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MemberAttributes {
     pub(crate) name: String,
@@ -235,16 +233,16 @@ impl MemberAttributes {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hello {
     pub(crate) protocol: String,
-    /// Lowest and highest version that the caller speaks.
+    /// Lowest and highest protocol version that the caller supports.
     pub(crate) versions: (u16, u16),
     pub(crate) cluster: u64,
     pub(crate) from: u64,
     pub(crate) to: u64,
-    /// Drawn with the caller's data directory: a member that lost its data comes back with another one.
+    /// Random ID of the caller's data directory. It changes if the member loses its data.
     pub(crate) birth: u64,
     pub(crate) stream: StreamKind,
     pub(crate) about: MemberAttributes,
-    /// The caller's cluster has a leader, so a majority of it lives. Members of early versions do not say it.
+    /// Whether the caller's cluster has a leader, and thus a quorum. Not sent by older versions.
     #[serde(default)]
     pub(crate) led: bool,
 }
@@ -254,7 +252,7 @@ impl Hello {
         PROTOCOL.to_owned()
     }
 
-    /// The highest version that both speak; none if there is no such.
+    /// The highest protocol version both sides support, if any.
     pub(crate) fn common_version(&self) -> Option<u16> {
         let highest = self.versions.1.min(VERSIONS.1);
         let is_supported = self.protocol == PROTOCOL && highest >= self.versions.0.max(VERSIONS.0);
@@ -262,7 +260,7 @@ impl Hello {
     }
 }
 
-/// The answer of a member that takes the call.
+/// The response to an accepted hello.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Accept {
     pub(crate) version: u16,
@@ -270,7 +268,7 @@ pub(crate) struct Accept {
     pub(crate) about: MemberAttributes,
 }
 
-/// Why a call is not taken.
+/// Why a peer handshake was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum RejectReason {
@@ -278,17 +276,17 @@ pub(crate) enum RejectReason {
     Version,
     #[error("it belongs to another cluster (another --initial-cluster or --initial-cluster-token)")]
     Cluster,
-    #[error("it is another member than the one that was called")]
+    #[error("the peer has an unexpected member ID")]
     Address,
-    #[error("this member has left the cluster for ever")]
+    #[error("this member has left the cluster permanently")]
     Removed,
-    #[error("this member came back with another data directory; remove it and add it anew")]
+    #[error("this member came back with another data directory; remove it and add it again")]
     OtherData,
     #[error("it has too many connections")]
     Busy,
 }
 
-/// The answer of a member that does not take the call.
+/// The response to a rejected hello.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Refuse {
     pub(crate) reason: RejectReason,
@@ -334,7 +332,7 @@ mod tests {
         for (kind, ..) in KINDS {
             let mut bytes = Vec::new();
             put(&mut bytes, kind, &[]);
-            // Nothing of the payload has to be there for the refusal.
+            // The frame must be rejected before any payload arrives.
             bytes[0..4].copy_from_slice(&8_u32.to_be_bytes());
             let mut payload = Vec::new();
             let read = runtime.block_on(super::read_first(&mut &*bytes, &mut payload));

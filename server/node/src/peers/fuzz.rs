@@ -1,5 +1,5 @@
-//! Frames that nobody meant, held against a slow and simple reader of the same: no panic, no memory for what does not come,
-//! and nothing that was not sent whole.
+//! Differential fuzzing of the frame reader against a simple reference: no panics, no allocation for bytes
+//! that never arrive, and no incomplete frames accepted.
 
 use crate::membership::{ChangeOutcome, MembershipChange};
 use crate::mutate::{Mutator, Naming, Noise, ROUNDS, corpus, rounds};
@@ -11,7 +11,7 @@ use crate::peers::frame::{
 use berth_replica::decode_message;
 use std::io;
 
-/// Memory that a reader may hold beyond what has come.
+/// Memory that the reader may allocate beyond the bytes received.
 const ALLOCATION_STEP_BYTES: usize = 64 << 10;
 const MAX_INPUT_BYTES: usize = 4 << 10;
 
@@ -35,14 +35,14 @@ const DICTIONARY: &[&[u8]] = &[
     b"\xff\xfe",
 ];
 
-/// The Castagnoli checksum, bit by bit.
+/// Bitwise reference implementation of CRC-32C.
 fn reference_crc(bytes: &[u8]) -> u32 {
     let step = |crc: u32| (crc >> 1) ^ if crc & 1 == 1 { 0x82f6_3b78 } else { 0 };
     let add = |crc: u32, byte: &u8| (0..8).fold(crc ^ u32::from(*byte), |crc, _| step(crc));
     !bytes.iter().fold(!0, add)
 }
 
-/// The first frame: its kind as a byte, its payload, and what it takes; none where there is no whole one.
+/// The first frame's kind byte, payload and total length; `None` if it is incomplete or corrupt.
 fn reference_frame(bytes: &[u8]) -> Option<(u8, &[u8], usize)> {
     let length = usize::try_from(u32::from_be_bytes(*bytes.first_chunk()?)).ok()?;
     let sum = u32::from_be_bytes(*bytes.get(4..8)?.first_chunk()?);
@@ -100,7 +100,7 @@ fn examples() -> Vec<Vec<u8>> {
     all
 }
 
-/// What a frame that is whole is taken for; whatever it says, nobody panics.
+/// Whether a frame's payload decodes. Must not panic on any input.
 fn payload_decodes(kind: FrameKind, payload: &[u8]) -> bool {
     match kind {
         FrameKind::Hello => serde_json::from_slice::<Hello>(payload).is_ok_and(|hello| {
@@ -124,7 +124,7 @@ fn payload_decodes(kind: FrameKind, payload: &[u8]) -> bool {
     }
 }
 
-/// Reads all frames of some bytes; how many there were, and how many of them meant something.
+/// Reads all frames and returns how many were complete and how many had valid payloads.
 fn read_all(runtime: &tokio::runtime::Runtime, input: &[u8]) -> (u64, u64) {
     let (mut complete, mut decoded) = (0, 0);
     let mut left = input;
@@ -134,7 +134,7 @@ fn read_all(runtime: &tokio::runtime::Runtime, input: &[u8]) -> (u64, u64) {
         let read = runtime.block_on(frame::read(&mut left, &mut payload));
         assert!(
             payload.capacity() <= input.len() + 2 * ALLOCATION_STEP_BYTES,
-            "memory is taken for what never came"
+            "allocated memory for bytes that never arrived"
         );
         let expected = reference_frame(before);
         match read {
@@ -150,7 +150,7 @@ fn read_all(runtime: &tokio::runtime::Runtime, input: &[u8]) -> (u64, u64) {
             }
             Err(FrameError::Io(error)) => {
                 assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof);
-                assert!(expected.is_none(), "a whole frame is not read");
+                assert!(expected.is_none(), "failed to read a complete frame");
                 return (complete, decoded);
             }
             Err(_) => return (complete, decoded),
@@ -158,7 +158,7 @@ fn read_all(runtime: &tokio::runtime::Runtime, input: &[u8]) -> (u64, u64) {
     }
 }
 
-/// Now and then the checksum is made right again, so that what is inside is looked at.
+/// Usually recomputes the checksum, so that the fuzzer reaches the payload decoders.
 fn maybe_fix_checksum(rng: &mut Noise, mut input: Vec<u8>) -> Vec<u8> {
     if input.len() < HEADER_BYTES || rng.once_in(3) {
         return input;
@@ -193,6 +193,6 @@ fn frame_reader_never_panics_or_accepts_invalid_frames() {
     }
     assert!(
         complete > ROUNDS / 8 && decoded > ROUNDS / 50,
-        "only {complete} whole frames, {decoded} understood"
+        "only {complete} complete frames, {decoded} decoded"
     );
 }

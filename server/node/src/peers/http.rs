@@ -1,5 +1,5 @@
-//! What HTTP clients ask of the port for members: who the members are, and the version. Patroni and etcd's own proxy do. That
-//! port trusts whoever reaches it, and tells them no more than the port for clients would.
+//! HTTP `/members` and `/version` on the peer port, used by Patroni and etcd's proxy. They need no
+//! credentials and reveal no more than the client port does.
 
 use crate::peers::Cluster;
 use crate::peers::listener::{InboundError, write_response};
@@ -10,15 +10,15 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::time::timeout;
 
-/// For the head of a request.
+/// Timeout for reading the request headers.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_HEADER_BYTES: usize = 8 << 10;
 
-/// What others hear that take this for a port of theirs.
+/// Response body for clients that connect to the peer port by mistake.
 const WRONG_PORT_BODY: &str =
     "{\"message\":\"this port speaks the protocol of the members; clients use another one\"}\n";
 
-/// A member as etcd's own port for members shows it.
+/// A member in the JSON format of etcd's peer `/members` endpoint.
 #[derive(Serialize)]
 struct MemberDocument {
     id: u64,
@@ -47,7 +47,7 @@ impl From<Member> for MemberDocument {
     }
 }
 
-/// Answers a request whose first bytes were read already, and ends with that.
+/// Serves a single HTTP request whose first bytes were already read.
 pub(crate) async fn serve(
     socket: &mut (impl AsyncRead + AsyncWrite + Unpin),
     cluster: &Cluster,

@@ -1,27 +1,27 @@
-//! Which members have connections to this one. One whose process is gone has none.
+//! Tracks inbound connections per peer. A peer whose process has exited has none.
 
 use crate::peers::locked;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-/// The open connections of each member that has any; the listener bounds them.
+/// Number of open inbound connections per peer. The listener limits the total.
 #[derive(Debug, Default)]
 pub(crate) struct InboundConnections(Mutex<BTreeMap<u64, usize>>);
 
-/// An open connection of a member.
+/// Guard that counts one inbound connection until dropped.
 pub(crate) struct InboundGuard<'a> {
     inbound: &'a InboundConnections,
     from: u64,
 }
 
 impl InboundConnections {
-    /// A connection of this member is open from now on.
+    /// Registers an inbound connection from a peer.
     pub(crate) fn register(&self, from: u64) -> InboundGuard<'_> {
         *locked(&self.0).entry(from).or_default() += 1;
         InboundGuard { inbound: self, from }
     }
 
-    /// Whether this member has an open connection.
+    /// Whether the peer has an open inbound connection.
     pub(crate) fn is_connected(&self, member: u64) -> bool {
         locked(&self.0).contains_key(&member)
     }

@@ -1,4 +1,4 @@
-//! What comes from other members, until the event loop takes it.
+//! The queue of peer input for the event loop.
 
 use crate::peers::locked;
 use crate::requests::Request;
@@ -8,15 +8,14 @@ use std::sync::Mutex;
 use std::sync::mpsc::SyncSender;
 use tokio::sync::OwnedSemaphorePermit;
 
-/// What came from other members and waits for the event loop. Its bounds are those of the connections: each holds back what
-/// it would put in here beyond its share.
+/// Peer input waiting for the event loop. It is bounded by each connection's permits, which apply backpressure.
 #[derive(Debug)]
 pub(crate) struct Inbox {
     queue: Mutex<VecDeque<QueuedInput>>,
     wake: SyncSender<Request>,
 }
 
-/// An input, and the share of its connection that it takes.
+/// An input, with the permit it holds from its connection's quota.
 #[derive(Debug)]
 pub(crate) struct QueuedInput {
     pub(crate) input: Input,
@@ -40,12 +39,12 @@ impl Inbox {
         });
         drop(queue);
         if first {
-            // A loop with a full queue is awake anyway, and one that has ended needs no waking.
+            // If the queue is full the loop is already awake, and a stopped loop needs no wakeup.
             drop(self.wake.try_send(Request::Wake));
         }
     }
 
-    /// Gives the event loop a request of another member; false if too many wait.
+    /// Submits a peer's request to the event loop; false if the queue is full.
     pub(crate) fn try_submit(&self, request: Request) -> bool {
         self.wake.try_send(request).is_ok()
     }

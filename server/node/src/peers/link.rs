@@ -1,4 +1,4 @@
-//! The way to one other member, as all see it: whether it is open, and what became of what was sent.
+//! Per-peer connection status and traffic statistics.
 
 use crate::peers::frame::StreamKind;
 use crate::peers::locked;
@@ -7,21 +7,21 @@ use crate::peers::stats::PeerStats;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-/// The way to one other member, as all see it.
+/// Shared state of the connections to one peer.
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(super) id: u64,
     control_up: AtomicBool,
     bulk_up: AtomicBool,
-    /// Bytes of entries that wait.
+    /// Bytes of queued entries.
     pub(super) queued_bytes: AtomicUsize,
-    /// Something was dropped since the event loop last looked.
+    /// A message was dropped since the event loop last checked.
     pub(super) has_dropped: AtomicBool,
-    /// What it told of its log.
+    /// The WAL space status that the peer last reported.
     pub(super) log_space: AtomicLogSpace,
-    /// A snapshot is on its way to it.
+    /// A snapshot is being sent to the peer.
     pub(super) sending_snapshot: AtomicBool,
-    /// What the last failure to connect was, so that each is logged once.
+    /// The last connection error, used to suppress duplicate log lines.
     last_error: Mutex<String>,
     pub(super) stats: Mutex<PeerStats>,
 }
@@ -48,7 +48,7 @@ impl Link {
         }
     }
 
-    /// Whether messages reach it, as far as known.
+    /// Whether both the control and bulk streams are connected.
     pub(crate) fn is_up(&self) -> bool {
         self.control_up.load(Ordering::Relaxed) && self.bulk_up.load(Ordering::Relaxed)
     }
@@ -57,12 +57,12 @@ impl Link {
         *locked(&self.stats)
     }
 
-    /// Bytes went to it.
+    /// Counts bytes sent to the peer.
     pub(super) fn record_sent(&self, bytes: usize) {
         locked(&self.stats).sent_bytes += bytes as u64;
     }
 
-    /// Bytes came from it.
+    /// Counts bytes received from the peer.
     pub(super) fn record_received(&self, bytes: usize) {
         locked(&self.stats).received_bytes += bytes as u64;
     }
@@ -72,21 +72,21 @@ impl Link {
         locked(&self.stats).failed += 1;
     }
 
-    /// Logs a failure to connect once.
+    /// Logs a connection error unless it repeats the previous one.
     pub(super) fn log_connect_error(&self, error: &str) {
         let mut logged = locked(&self.last_error);
         if *logged != error {
             error.clone_into(&mut logged);
             drop(logged);
-            tracing::warn!(member = %format_args!("{:x}", self.id), error, "cannot reach a member; trying on");
+            tracing::warn!(member = %format_args!("{:x}", self.id), error, "cannot reach a member; retrying");
         }
     }
 
-    /// The member is reached again: that is logged if the trouble was.
+    /// Logs that the peer is reachable again, if a failure was logged before.
     pub(super) fn log_recovery(&self) {
         let logged = std::mem::take(&mut *locked(&self.last_error));
         if !logged.is_empty() {
-            tracing::info!(member = %format_args!("{:x}", self.id), "a member is reached again");
+            tracing::info!(member = %format_args!("{:x}", self.id), "a member is reachable again");
         }
     }
 }

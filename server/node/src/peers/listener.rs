@@ -1,4 +1,4 @@
-//! The port for other members: calls are judged, and what comes on those that are taken goes to the event loop.
+//! The peer server: validates handshakes and passes messages from accepted connections to the event loop.
 
 use crate::host_access::HostAccess;
 use crate::listen::BoundListener;
@@ -20,42 +20,43 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::timeout;
 
-/// Connections at a time: three for each member of the largest cluster. One more is closed.
+/// Maximum peer connections: three per member of the largest cluster. Further ones are closed.
 const MAX_CONNECTIONS: usize = 128;
-/// Beside those, as many may be unidentified, and this many of one address. A host of members has few at a time.
+/// Per-address limit on connections that have not sent a hello yet; a real host needs only a few. Their total
+/// is separately limited to `MAX_CONNECTIONS`.
 const MAX_UNIDENTIFIED_PER_ADDRESS: usize = 48;
-/// Who connects says who he is in this time.
+/// How long a new connection has to send its hello.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A connection on which nothing comes for so long is given up; a sender that is there pings far more often.
+/// An idle connection is closed after this long. A live peer pings far more often.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// An answer has to leave in this time.
+/// Timeout for writing a response.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
-/// What a member may have waiting for the event loop, in units of [`UNIT_BYTES`]; its connection is not read on beyond.
+/// Inbox quota per peer stream, in units of [`UNIT_BYTES`]. Reading pauses while it is exhausted.
 const INBOX_QUOTA_UNITS: usize = 16 << 10;
-/// The unit.
+/// Bytes per inbox quota permit.
 const UNIT_BYTES: usize = 1 << 10;
-/// Pause after an accept that failed for want of descriptors or memory: some come free meanwhile.
+/// Backoff after `accept` fails for lack of file descriptors or memory.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
-/// Members whose share is kept from one connection to the next; beyond, all begin with a new one.
+/// Maximum inbox quotas retained across reconnects. The table is cleared on overflow.
 const MAX_QUOTAS: usize = 64;
-/// Callers whose last refusal is remembered, so that each is logged once; beyond, all are forgotten.
+/// Maximum peers whose last rejection is remembered to deduplicate logs. The table is cleared on overflow.
 const MAX_REJECTIONS: usize = 256;
 
-/// The port being served.
+/// Handle for shutting down the peer server.
 #[derive(Debug)]
 pub(crate) struct PeerServerHandle {
     stop: watch::Sender<bool>,
-    /// Closed when the last task is gone.
+    /// Closed when the last server task exits.
     alive: mpsc::Receiver<()>,
 }
 
 impl PeerServerHandle {
-    /// All connections end now.
+    /// Closes all connections immediately.
     pub(crate) fn abort(&self) {
         self.stop.send_replace(true);
     }
 
-    /// Waits until nothing is served any more.
+    /// Waits until all server tasks have exited.
     pub(crate) async fn stopped(&mut self) {
         while self.alive.recv().await.is_some() {}
     }
@@ -65,17 +66,17 @@ struct PeerServer {
     cluster: Arc<Cluster>,
     tls: Option<Arc<Tls>>,
     connections: Arc<Semaphore>,
-    /// In a cluster of hosts.
+    /// Set only in a cluster of container hosts.
     access: Option<HostAccess>,
-    /// One snapshot at a time: there is one leader.
+    /// Allows one incoming snapshot at a time, since there is only one leader.
     snapshots: Semaphore,
-    /// What each member may have waiting, on each of its streams.
+    /// The inbox quota of each peer and stream.
     quotas: Mutex<BTreeMap<(u64, bool), Arc<Semaphore>>>,
-    /// The last refusal of each caller.
+    /// The last rejection reason for each peer.
     rejections: Mutex<BTreeMap<u64, RejectReason>>,
 }
 
-/// Serves other members until it is told to end.
+/// Serves peers until shutdown.
 pub(crate) fn serve(
     listeners: Vec<BoundListener>,
     tls: Option<Arc<Tls>>,
@@ -105,7 +106,7 @@ pub(crate) fn serve(
     PeerServerHandle { stop, alive }
 }
 
-/// `life` goes last: the address is free when it has gone.
+/// `alive_guard` is dropped after the listener, so the address is free by the time shutdown completes.
 async fn accept(
     alive_guard: mpsc::Sender<()>,
     listener: TcpListener,
@@ -121,7 +122,7 @@ async fn accept(
         let (socket, address) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
-                tracing::warn!(%error, "a member's connection was not taken");
+                tracing::warn!(%error, "cannot accept a peer connection");
                 tokio::time::sleep(ACCEPT_BACKOFF).await;
                 continue;
             }
@@ -134,38 +135,38 @@ async fn accept(
             tokio::select! {
                 served = connection(socket, &port, probation) => {
                     if let Err(error) = served {
-                        tracing::debug!(error = &error as &dyn std::error::Error, "a member's connection ended");
+                        tracing::debug!(error = &error as &dyn std::error::Error, "peer connection closed");
                     }
                 }
                 _ = stopped.wait_for(|stop| *stop) => {}
                 Some(()) = revoked => {}
             }
         });
-        // A connection gets its first turn before the next ones can displace it.
+        // Let the new connection run once before later ones can evict it.
         tokio::task::yield_now().await;
     }
 }
 
-/// Why a connection is closed from here.
+/// Why an inbound peer connection was closed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum InboundError {
     #[error("{0}")]
     Refused(RejectReason),
-    #[error("no TLS")]
+    #[error("TLS handshake failed")]
     Tls(#[from] HandshakeError),
     #[error("broken connection")]
     Frame(#[from] FrameError),
     #[error("broken connection")]
     Io(#[from] std::io::Error),
-    #[error("nothing came, or nothing could be sent, in time")]
+    #[error("read or write timed out")]
     Timeout,
-    #[error("a message cannot be read")]
+    #[error("cannot decode a Raft message")]
     Message(#[from] CodecError),
-    #[error("a message names other members than those of its connection")]
+    #[error("message sender or recipient does not match the connection")]
     WrongMember,
 }
 
-/// A frame, in time.
+/// Reads a frame with a timeout.
 pub(crate) async fn read_frame(
     socket: &mut (impl AsyncRead + Unpin),
     payload: &mut Vec<u8>,
@@ -177,7 +178,7 @@ pub(crate) async fn read_frame(
     }
 }
 
-/// Sends, in time.
+/// Writes a response with a timeout.
 pub(crate) async fn write_response(
     socket: &mut (impl AsyncWrite + Unpin),
     bytes: &[u8],
@@ -188,7 +189,7 @@ pub(crate) async fn write_response(
     }
 }
 
-/// Reads the first frame. None if that was a question, which has been answered.
+/// Reads the hello frame. Returns `None` after serving a cluster info or HTTP request instead.
 async fn read_hello(
     socket: TcpStream,
     port: &PeerServer,
@@ -255,7 +256,7 @@ async fn connection(
 async fn serve_member(mut socket: PeerStream, port: &PeerServer, hello: Hello) -> Result<(), InboundError> {
     let (from, stream) = (hello.from, hello.stream);
     let cluster = Arc::clone(&port.cluster);
-    // The first meeting is written to the disk; a task that is gone is a process that ends.
+    // First contact writes to disk. A cancelled task means that the process is shutting down.
     let validated = tokio::task::spawn_blocking(move || cluster.validate_hello(hello)).await;
     let mut payload = Vec::new();
     match validated.unwrap_or(Err(RejectReason::Busy)) {
@@ -296,7 +297,7 @@ impl PeerServer {
         Arc::clone(quota.or_insert_with(|| Arc::new(Semaphore::new(INBOX_QUOTA_UNITS))))
     }
 
-    /// Tells the log of a refusal once.
+    /// Logs a rejected handshake unless the reason repeats.
     fn log_rejection(&self, from: u64, reason: RejectReason) {
         let mut rejections = locked(&self.rejections);
         if rejections.len() >= MAX_REJECTIONS {
@@ -304,12 +305,12 @@ impl PeerServer {
         }
         if rejections.insert(from, reason) != Some(reason) {
             drop(rejections);
-            tracing::warn!(member = %format_args!("{from:x}"), %reason, "the call of a member was refused");
+            tracing::warn!(member = %format_args!("{from:x}"), %reason, "rejected a peer connection");
         }
     }
 }
 
-/// A message that a connection from this member may carry to this one.
+/// Decodes a Raft message and checks that its sender and recipient match the connection.
 pub(crate) fn message(cluster: &Cluster, from: u64, payload: &[u8]) -> Result<Message, InboundError> {
     let message = decode_message(payload)?;
     if message.from == from && message.to == cluster.identity.member {
@@ -319,7 +320,7 @@ pub(crate) fn message(cluster: &Cluster, from: u64, payload: &[u8]) -> Result<Me
     }
 }
 
-/// Takes messages, for as long as they come.
+/// Receives messages until the connection closes.
 async fn receive(
     socket: PeerStream,
     port: &PeerServer,
@@ -339,7 +340,7 @@ async fn receive(
         }
         if kind == FrameKind::Ping {
             if cluster.is_released(from) {
-                // It calls again, and is told why nobody answers.
+                // Close the connection; the peer learns of its removal when it reconnects.
                 return Err(InboundError::Refused(RejectReason::Removed));
             }
             if let Some(link) = cluster.links().get(&from) {
@@ -355,7 +356,7 @@ async fn receive(
             }
             let units = (payload.len() / UNIT_BYTES + 1).min(INBOX_QUOTA_UNITS);
             let units = u32::try_from(units).unwrap_or(u32::MAX);
-            // A semaphore that is not closed gives its permits.
+            // Cannot fail: the semaphore is never closed.
             let permit = Arc::clone(quota).acquire_many_owned(units).await.ok();
             cluster.inbox.push(Input::Message(message), permit);
         } else if kind == FrameKind::Removed {

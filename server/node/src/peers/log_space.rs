@@ -1,26 +1,26 @@
-//! Whether the logs of members can grow, as they tell each other: in the two highest bits of the number of a ping, which is a
-//! time in microseconds and never so large. Members of early versions have none of them set, and echo them.
+//! WAL space status, exchanged in the top two bits of the ping payload. The payload is a microsecond
+//! timestamp that never reaches those bits. Older versions send zeros there and echo the bits unchanged.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
-/// Where the two bits are.
+/// Bit offset of the status in the ping payload.
 const SHIFT: u32 = 62;
 
-/// What a log has room for.
+/// Which writes a member's WAL has space for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum LogSpace {
-    /// For everything.
+    /// Space for all writes.
     Available = 0,
-    /// The disk is full: only for what keeps alive or removes what is there.
+    /// The disk is full: only renewals and deletes fit.
     ReserveOnly = 1,
-    /// For nothing more.
+    /// No space for any write.
     Full = 2,
-    /// That member has not told yet.
+    /// The member has not reported yet.
     Unknown = 3,
 }
 
-/// The same, shared.
+/// A `LogSpace` that can be shared between threads.
 #[derive(Debug)]
 pub(crate) struct AtomicLogSpace(AtomicU8);
 
@@ -50,18 +50,18 @@ impl LogSpace {
         }
     }
 
-    /// The number of a ping that was sent at this time and tells this.
+    /// Packs this status and a timestamp into a ping payload.
     pub(super) fn to_ping(self, micros: u64) -> u64 {
         ping_timestamp(micros) | u64::from(self as u8) << SHIFT
     }
 
-    /// What the payload of a ping tells.
+    /// Extracts the status from a ping payload.
     pub(super) fn from_ping(payload: &[u8]) -> LogSpace {
         LogSpace::from_bits(payload.first().map_or(LogSpace::Unknown as u8, |byte| byte >> 6))
     }
 }
 
-/// The time in the number of a ping.
+/// Extracts the timestamp from a ping payload.
 pub(super) fn ping_timestamp(number: u64) -> u64 {
     number & ((1 << SHIFT) - 1)
 }
@@ -84,7 +84,7 @@ mod tests {
                 (1_234_567, space)
             );
         }
-        // As members of early versions say it.
+        // A ping as sent by older versions.
         assert_eq!(
             LogSpace::from_ping(&1_234_567_u64.to_be_bytes()),
             LogSpace::Available

@@ -1,5 +1,5 @@
-//! What goes to another member on one stream. While nothing waits there the event loop writes to the socket itself, which
-//! saves the change to another thread; all else goes through a queue to the task that holds the connection.
+//! Outgoing messages for one peer stream. While the queue is empty, the event loop writes directly to the
+//! socket, which saves a thread switch. Otherwise messages are queued for the connection's task.
 
 use crate::peers::frame::{self, FrameKind};
 use crate::peers::{Link, locked};
@@ -10,42 +10,42 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use tokio::sync::mpsc;
 
-/// Entries of more bytes are left to the task: to write them would hold up the event loop.
+/// Larger messages always go through the queue, because writing them would delay the event loop.
 const MAX_DIRECT_WRITE_BYTES: usize = 16 << 10;
 
-/// Something to send.
+/// An item in the send queue.
 #[derive(Debug)]
 pub(crate) enum Outgoing {
-    /// With the bytes of its entries.
+    /// A Raft message and the size of its entries.
     Message(Box<Message>, usize),
-    /// What a socket did not take any more of a message's frame, and the bytes of its entries.
+    /// The unwritten tail of a partially sent frame, and the size of its entries.
     Remainder(Vec<u8>, usize),
     Removed,
 }
 
-/// The queue has no room, or the task has ended.
+/// The queue is full or closed.
 #[derive(Debug)]
 pub(crate) struct EnqueueError;
 
-/// A connection's socket, which its task lends to the event loop for as long as nothing waits. The queue grows only while
-/// it is not lent: so what is written to it comes behind all that was queued before.
+/// The socket, shared with the event loop only while the queue is empty. Enqueuing clears it, so direct
+/// writes never overtake queued messages.
 type DirectSocket = Arc<Mutex<Option<Arc<TcpStream>>>>;
 
-/// The event loop's end.
+/// The sending half, used by the event loop.
 #[derive(Debug)]
 pub(crate) struct Outbox {
     queue: mpsc::Sender<Outgoing>,
     direct_socket: DirectSocket,
 }
 
-/// The end of the task that holds the connection.
+/// The receiving half, used by the connection's task.
 #[derive(Debug)]
 pub(crate) struct OutboxReceiver {
     queue: mpsc::Receiver<Outgoing>,
     direct_socket: DirectSocket,
 }
 
-/// Both ends, with room for so many that wait.
+/// Creates both halves with the given queue capacity.
 pub(crate) fn new(capacity: usize) -> (Outbox, OutboxReceiver) {
     let (sender, receiver) = mpsc::channel(capacity);
     let direct_socket = DirectSocket::default();
@@ -63,7 +63,7 @@ pub(crate) fn new(capacity: usize) -> (Outbox, OutboxReceiver) {
 }
 
 impl Outbox {
-    /// Sends a message whose entries have so many bytes, which the link counts as waiting.
+    /// Sends a message. `bytes` is the size of its entries, already counted as queued on the link.
     pub(crate) fn send(&self, message: Message, bytes: usize, link: &Link) -> Result<(), EnqueueError> {
         let mut direct_socket = locked(&self.direct_socket);
         let mut remainder = None;
@@ -72,7 +72,7 @@ impl Outbox {
         {
             let mut frame = Vec::new();
             frame::put(&mut frame, FrameKind::Message, &encode_message(&message));
-            // A socket that takes nothing is full or broken: the task sees to both.
+            // If nothing is written, the socket is full or broken; the connection's task handles both.
             let written = (&*socket).write(&frame).unwrap_or(0);
             link.record_sent(written);
             if written == frame.len() {
@@ -89,7 +89,7 @@ impl Outbox {
         self.queue.try_send(outgoing).map_err(|_| EnqueueError)
     }
 
-    /// Tells the member that it has left.
+    /// Notifies the peer of its removal.
     pub(crate) fn send_removed(&self) -> Result<(), EnqueueError> {
         let mut direct_socket = locked(&self.direct_socket);
         *direct_socket = None;
@@ -98,17 +98,17 @@ impl Outbox {
 }
 
 impl OutboxReceiver {
-    /// The next that waits; none when nobody sends any more.
+    /// Waits for the next item; `None` once the sender is dropped.
     pub(crate) async fn recv(&mut self) -> Option<Outgoing> {
         self.queue.recv().await
     }
 
-    /// One that waits already.
+    /// Takes the next item without waiting.
     pub(crate) fn try_recv(&mut self) -> Option<Outgoing> {
         self.queue.try_recv().ok()
     }
 
-    /// Lets the event loop write to the socket, if nothing waits.
+    /// Lets the event loop write directly to the socket, if the queue is empty.
     pub(crate) fn enable_direct_writes(&self, socket: &Arc<TcpStream>) {
         let mut direct_socket = locked(&self.direct_socket);
         if self.queue.is_empty() {
@@ -116,7 +116,7 @@ impl OutboxReceiver {
         }
     }
 
-    /// From now on all goes through the queue.
+    /// Routes all further messages through the queue.
     pub(crate) fn disable_direct_writes(&self) {
         *locked(&self.direct_socket) = None;
     }

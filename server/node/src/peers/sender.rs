@@ -1,4 +1,4 @@
-//! One connection to another member that messages are sent on: made, fed, watched, and made again when it breaks.
+//! An outbound peer connection: connects, sends messages, checks liveness and reconnects.
 
 use crate::clock::wall_ms;
 use crate::peers::frame::{self, Accept, FrameError, FrameKind, Refuse, RejectReason, StreamKind, VERSIONS};
@@ -16,39 +16,36 @@ use tokio::io::{BufReader, ReadHalf};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
 
-/// A member says whether it takes a call in this time. One that was stopped has the connection taken by its kernel.
+/// Timeout for the handshake response. The kernel still accepts TCP connections for a stopped process.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Pauses between two tries to connect: the first, doubled each time, and the longest. Short, since the first try tells
-/// whether a member's process is gone, and an election may wait for that; each is drawn anew from its upper half, so that
-/// members do not call in step.
+/// Exponential reconnect backoff. It starts short because the first retry detects a dead peer process, which
+/// can trigger an election. Each delay is jittered to 50-100% so that members do not retry in lockstep.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(10);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
-/// How often the other members are asked for the address of one that cannot be reached.
+/// How often to ask other peers for an unreachable member's address.
 const ADDRESS_LOOKUP_INTERVAL: Duration = Duration::from_secs(3);
-/// How often the other side is asked whether it is there.
 const PING_INTERVAL: Duration = Duration::from_millis(500);
-/// Without an answer for so long the connection is given up: one that broke without a word would keep its messages back in
-/// the kernel's ever longer retries.
+/// The connection is dropped after this long without a pong. A silently broken connection would otherwise
+/// hold messages in TCP retransmission backoff.
 const PONG_TIMEOUT: Duration = Duration::from_secs(2);
-/// What is written has to leave in this time.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Messages that wait together are written together, up to this size.
+/// Queued messages are batched into one write up to this size.
 const BATCH_BYTES: usize = 256 << 10;
-/// Room that is kept from one batch to the next.
+/// Buffer capacity retained between batches.
 const RETAINED_BUFFER_BYTES: usize = 512 << 10;
 
-/// Why a connection is not there, or no longer.
+/// Why an outbound peer connection failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LinkError {
-    #[error("it has no usable URL")]
+    #[error("the peer has no usable URL")]
     NoUrl,
     #[error("cannot connect to {url}")]
     Connect { url: String, source: io::Error },
-    #[error("no answer")]
+    #[error("no response")]
     Timeout,
-    #[error("refused by it: {0}")]
+    #[error("rejected by the peer: {0}")]
     Refused(RejectReason),
-    #[error("refused here: {0}")]
+    #[error("rejected locally: {0}")]
     RejectedLocally(RejectReason),
     #[error("broken connection")]
     Frame(#[from] FrameError),
@@ -56,16 +53,16 @@ pub(crate) enum LinkError {
     Io(#[from] io::Error),
     #[error("its URL is https, but this member has no --peer-cert-file")]
     NoTls,
-    #[error("no TLS")]
+    #[error("TLS handshake failed")]
     Tls(#[from] HandshakeError),
-    #[error("it could not use the snapshot: {0}")]
+    #[error("the peer rejected the snapshot: {0}")]
     Snapshot(String),
-    #[error("another snapshot is on its way to it")]
+    #[error("another snapshot is being sent")]
     Busy,
 }
 
 impl LinkError {
-    /// Whether the other host closed a connection, not a silence here.
+    /// Whether the peer closed or reset the connection, as opposed to a local timeout.
     fn is_closed_by_peer(&self) -> bool {
         let (LinkError::Io(error) | LinkError::Frame(FrameError::Io(error))) = self else {
             return false;
@@ -79,13 +76,13 @@ impl LinkError {
         )
     }
 
-    /// Whether the other host says that nobody listens there.
+    /// Whether connecting failed with `ECONNREFUSED`.
     fn is_connection_refused(&self) -> bool {
         matches!(self, LinkError::Connect { source, .. } if source.kind() == ErrorKind::ConnectionRefused)
     }
 }
 
-/// Sends what comes through the queue, until that is closed. What comes while there is no connection is dropped.
+/// Sends queued messages until the queue is closed. Messages queued while disconnected are dropped.
 pub(crate) async fn run(
     cluster: Arc<Cluster>,
     link: Arc<Link>,
@@ -144,10 +141,10 @@ pub(crate) async fn run(
     }
 }
 
-/// The queue is closed: nobody sends there any more.
+/// The queue's sender was dropped.
 struct QueueClosed;
 
-/// Drops what comes, for a while; but writes that were to be forwarded go back to where they came from.
+/// Drops queued messages for `duration`, except forwarded writes, which are returned to the inbox.
 async fn discard(
     cluster: &Cluster,
     link: &Link,
@@ -179,12 +176,12 @@ async fn discard(
 }
 
 fn jittered(backoff: Duration) -> Duration {
-    // Without random numbers all pauses are the longest.
+    // If the RNG fails, use the full backoff.
     let random = crate::random::random().unwrap_or(0) % 512;
     backoff - backoff.mul_f64(f64::from(u32::try_from(random).unwrap_or(0)) / 1_024.0)
 }
 
-/// Connects to the first of a member's URLs that answers, and is let in. Fails with a refusal only if all refuse.
+/// Tries a member's URLs in order until a handshake succeeds. Reports `ECONNREFUSED` only if every URL was refused.
 pub(crate) async fn connect(
     cluster: &Arc<Cluster>,
     link: &Link,
@@ -231,7 +228,7 @@ async fn handshake(
     let registered = tokio::task::spawn_blocking(move || {
         cluster.register_peer(id, accept.birth, accept.version, accept.about)
     });
-    // The first meeting is written to the disk; a task that is gone is a process that ends.
+    // First contact writes to disk. A cancelled task means that the process is shutting down.
     registered
         .await
         .unwrap_or(Err(RejectReason::Busy))
@@ -239,7 +236,7 @@ async fn handshake(
     Ok(socket)
 }
 
-/// Ends with what it stands for.
+/// Aborts the pong reader task on drop.
 struct PongReader(JoinHandle<FrameError>);
 
 impl Drop for PongReader {
@@ -248,7 +245,7 @@ impl Drop for PongReader {
     }
 }
 
-/// Writes what comes until the queue is closed.
+/// Writes queued messages and pings until the queue is closed.
 pub(super) async fn write_loop(
     socket: PeerStream,
     cluster: &Arc<Cluster>,
@@ -295,7 +292,7 @@ pub(super) async fn write_loop(
         {
             put(&mut bytes, link, &outgoing);
         }
-        // Behind what waits, which may be the remainder of a frame.
+        // The ping must follow the queued data, which may be the tail of a partially written frame.
         if let Some(now) = ping {
             let number = cluster.log_space.get().to_ping(now);
             frame::put(&mut bytes, FrameKind::Ping, &number.to_be_bytes());
@@ -314,7 +311,7 @@ pub(super) async fn write_loop(
     }
 }
 
-/// All members ping at the same moments of the wall clock, so an idle one wakes once for all of its connections.
+/// Pings are aligned to the wall clock, so an idle member wakes up once for all its connections.
 fn until_next_ping(wall_ms: i64) -> Duration {
     let (now, period) = (u128::from(wall_ms.unsigned_abs()), PING_INTERVAL.as_millis());
     let passed = Duration::from_millis(u64::try_from(now % period).unwrap_or(0));
@@ -335,7 +332,7 @@ fn put(bytes: &mut Vec<u8>, link: &Link, outgoing: &Outgoing) {
     }
 }
 
-/// Notes the answers to pings; gives why there are no more.
+/// Records pongs and round-trip times until an error occurs, and returns the error.
 async fn read_pongs(
     reader: ReadHalf<PeerStream>,
     link: Arc<Link>,

@@ -1,4 +1,4 @@
-//! Snapshots on their way to members that are too far behind: each on a connection of its own, in checked pieces.
+//! Snapshot transfer to lagging members. Each snapshot uses a dedicated connection and checksummed chunks.
 
 use crate::peers::frame::{self, FrameError, FrameKind, StreamKind};
 use crate::peers::listener::{self, InboundError};
@@ -13,20 +13,20 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-/// How long a snapshot waits for others that are on their way; then it counts as not delivered, and Raft asks again.
+/// How long a snapshot waits for a transfer slot. It is then reported as failed, and Raft retries.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
-/// A batch of pieces has to leave in this time.
+/// Timeout for writing one batch of chunks.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
-/// And a piece has to come in this one.
+/// Timeout for receiving one chunk.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
-/// The receiver has to put the last pieces together in this time.
+/// Timeout for the receiver to finish restoring the snapshot and acknowledge it.
 const ACK_TIMEOUT: Duration = Duration::from_secs(30);
-/// Pieces that are written together.
+/// Chunks are batched into writes of this size.
 const BATCH_BYTES: usize = 256 << 10;
-/// The largest snapshot that is taken: the state and its copy have to fit in memory.
+/// Maximum accepted snapshot size: the current state and the received one must both fit in memory.
 const MAX_SNAPSHOT_BYTES: u64 = 8 << 30;
 
-/// Marks that a snapshot is on its way to a member.
+/// Guard that marks a snapshot transfer to a peer as in progress.
 struct SnapshotInFlight<'a>(&'a Link);
 
 impl Drop for SnapshotInFlight<'_> {
@@ -35,7 +35,7 @@ impl Drop for SnapshotInFlight<'_> {
     }
 }
 
-/// Sends a snapshot, and reports what became of it.
+/// Sends a snapshot and reports the result to the event loop.
 pub(crate) async fn send(
     cluster: Arc<Cluster>,
     link: Arc<Link>,
@@ -115,7 +115,7 @@ async fn write(socket: &mut PeerStream, bytes: &[u8]) -> Result<(), LinkError> {
     }
 }
 
-/// Takes a snapshot.
+/// Receives a snapshot.
 pub(crate) async fn receive(
     mut socket: PeerStream,
     cluster: &Cluster,
@@ -154,7 +154,7 @@ pub(crate) async fn receive(
     }
 }
 
-/// The pieces, put together; or what is wrong with them.
+/// Restores a store from the incoming chunks. The inner error is the reason to send to the peer.
 async fn receive_chunks(
     socket: &mut PeerStream,
     bytes: &mut Vec<u8>,
@@ -173,10 +173,10 @@ async fn receive_chunks(
         count += 1;
         total += bytes.len() as u64;
         if total > MAX_SNAPSHOT_BYTES {
-            return Ok(Err("it is too large".to_owned()));
+            return Ok(Err("snapshot exceeds the size limit".to_owned()));
         }
         let Some((number, chunk)) = bytes.split_at_checked(8) else {
-            return Ok(Err("a piece is too short".to_owned()));
+            return Ok(Err("chunk is too short".to_owned()));
         };
         if let Err(error) = restorer.push(number, chunk) {
             return Ok(Err(error.to_string()));
@@ -185,7 +185,7 @@ async fn receive_chunks(
     let mut expected = count.to_be_bytes().to_vec();
     expected.extend_from_slice(&sum.to_be_bytes());
     if *bytes != expected {
-        return Ok(Err("pieces are missing, or not those that were sent".to_owned()));
+        return Ok(Err("chunk count or checksum mismatch".to_owned()));
     }
     Ok(restorer.finish().map_err(|error| error.to_string()))
 }

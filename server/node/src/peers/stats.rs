@@ -1,22 +1,22 @@
-//! How long messages take to a member and back, and what became of them.
+//! Per-peer round-trip and traffic statistics.
 
 use std::time::Duration;
 
-/// Of the histogram of round trips, as etcd has them: up to 0.1 ms, 0.2 ms … 819.2 ms, and one for all that take longer.
+/// Bucket count of the round-trip histogram, as in etcd: 0.1 ms, 0.2 ms … 819.2 ms, and +Inf.
 const ROUND_TRIP_BUCKETS: usize = 15;
 
-/// The times that messages take there and back, and what became of them.
+/// Round-trip times and message counters for one peer.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct PeerStats {
-    /// Milliseconds.
+    /// The latest round-trip time, in milliseconds.
     pub(crate) current: f64,
     pub(crate) minimum: f64,
     pub(crate) maximum: f64,
     pub(crate) average: f64,
     squares: f64,
-    /// By how long they took, each in one bucket.
+    /// Round trips per latency bucket (not cumulative).
     pub(crate) histogram: [u64; ROUND_TRIP_BUCKETS],
-    /// Microseconds, of all together.
+    /// Sum of all round-trip times, in microseconds.
     pub(crate) total_us: u64,
     pub(crate) sent_bytes: u64,
     pub(crate) received_bytes: u64,
@@ -51,7 +51,7 @@ impl PeerStats {
     }
 }
 
-/// Good for the number of samples of some thousand years.
+/// Converts a sample count to `f64`; exact for thousands of years of samples.
 #[allow(
     clippy::cast_precision_loss,
     reason = "a mean needs no more than 53 bits of its count"

@@ -1,4 +1,4 @@
-//! What is known about members, who is let in, and what a queue drops.
+//! Tests for member attributes, handshake validation and the send queues.
 
 use super::frame::{self, FrameKind, Hello, MemberAttributes, RejectReason, StreamKind};
 use super::sender::{self, LinkError};
@@ -19,7 +19,7 @@ fn member(id: u64, name: &str, clients: &[&str]) -> Member {
     Member {
         id,
         name: name.to_owned(),
-        // Nothing listens there.
+        // Nothing listens on this port.
         peer_urls: vec![format!("http://127.0.0.1:{id}")],
         client_urls: clients.iter().map(|url| (*url).to_owned()).collect(),
     }
@@ -92,14 +92,14 @@ fn handshake_rejects_mismatches_and_replaced_data_dir() {
     assert_eq!(validate(|hello| hello.birth = 6), Err(RejectReason::OtherData));
     assert_eq!(validate(|_| ()), Ok(4));
     drop(cluster);
-    // That is known after a restart too, and the founders are.
+    // Known peers and initial members survive a restart.
     let opened = Disk::open(dir.path(), &NewMember::default()).expect("a data directory");
     assert_eq!(opened.known_peers.verify_member(2, 6).ok(), Some(false));
     assert_eq!(opened.origin.identity.member, 1);
     assert_eq!(opened.origin.initial_members[2].name, "c");
 }
 
-/// As a member that was restored from a backup, while the others go on without it.
+/// Simulates a member restored from a backup while its peers keep running.
 #[test]
 fn only_foreign_cluster_with_leader_can_claim_member() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -113,7 +113,7 @@ fn only_foreign_cluster_with_leader_can_claim_member() {
         Err(RejectReason::Cluster)
     );
     assert!(cluster.is_claimed() && !cluster.serves_clients());
-    // It has a majority of its own: whoever calls has the wrong URL.
+    // Once the member's own cluster has a leader, a foreign caller just has the wrong URL.
     cluster.on_leader_change(true);
     assert!(cluster.serves_clients());
     validate(|hello| (hello.cluster, hello.led) = (8, true)).expect_err("another cluster");
@@ -133,10 +133,14 @@ fn self_reported_attributes_are_published() {
     };
     let known = |name: &str, urls| (name.to_owned(), urls);
     assert_eq!(names(&cluster), [known("a", 1), known("b", 0), known("c", 0)]);
-    cluster.validate_hello(hello(|_| ())).expect("let in");
+    cluster.validate_hello(hello(|_| ())).expect("handshake accepted");
     let listed = cluster.members_for_clients().into_iter();
     let urls: Vec<usize> = listed.map(|member| member.client_urls.len()).collect();
-    assert_eq!(urls, [1, 1, 0], "clients hear of them before they are published");
+    assert_eq!(
+        urls,
+        [1, 1, 0],
+        "client URLs are listed before they are published"
+    );
     let mut membership = Membership::bootstrap(&[1, 2, 3]);
     for id in [1, 2] {
         let next = cluster.unpublished().expect("not published");
@@ -154,7 +158,7 @@ fn dynamic_addresses_use_reported_peer_urls() {
     let before = member(2, "b", &["http://c2"]);
     for moves in [false, true] {
         let cluster = Arc::into_inner(cluster(&dir))
-            .expect("nobody else has it")
+            .expect("the only reference")
             .with_dynamic_addresses(moves);
         let mut membership = Membership::bootstrap(&[1, 2, 3]);
         membership
@@ -164,7 +168,7 @@ fn dynamic_addresses_use_reported_peer_urls() {
         cluster.membership.store(Arc::new(membership.clone()));
         let moved = ["http://127.0.0.1:22".to_owned()];
         let moved_hello = hello(|hello| hello.about.peer_urls = moved.to_vec());
-        cluster.validate_hello(moved_hello).expect("let in");
+        cluster.validate_hello(moved_hello).expect("handshake accepted");
         let both = [moved[0].clone(), before.peer_urls[0].clone()];
         let wanted = if moves { &both[..] } else { &before.peer_urls };
         assert_eq!(cluster.peer_urls(2), wanted);
@@ -172,7 +176,7 @@ fn dynamic_addresses_use_reported_peer_urls() {
             cluster.unpublished().is_some_and(|next| next.peer_urls == moved),
             moves
         );
-        // An address that another member had waits until that one has said where it is.
+        // Another member's address is not reassigned until that member reports its new one.
         let other = Member {
             peer_urls: moved.to_vec(),
             ..member(3, "c", &[])
@@ -230,7 +234,7 @@ fn undeliverable_messages_are_dropped_and_peer_reported_unreachable() {
     assert_eq!(link.queued_bytes.load(Ordering::Relaxed), 0);
 }
 
-/// The socket is full again and again, so that frames leave in all ways: at once, in two parts, and by the queue.
+/// The socket fills up repeatedly, which exercises direct, partial and queued writes.
 #[test]
 fn messages_to_slow_peer_arrive_intact_and_in_order() {
     const MESSAGES: u64 = 3_000;
@@ -261,7 +265,7 @@ fn messages_to_slow_peer_arrive_intact_and_in_order() {
             if kind == FrameKind::Ping {
                 pong.clear();
                 frame::put(&mut pong, FrameKind::Pong, &payload);
-                socket.write_all(&pong).await.expect("an answer");
+                socket.write_all(&pong).await.expect("pong sent");
                 continue;
             }
             assert_eq!(kind, FrameKind::Message);
@@ -281,15 +285,15 @@ fn messages_to_slow_peer_arrive_intact_and_in_order() {
             ..Message::default()
         };
         while outbox.send(message(), data.len(), &link).is_err() {
-            assert!(!task.is_finished(), "nobody sends any more");
+            assert!(!task.is_finished(), "the sender task exited early");
             std::thread::yield_now();
         }
     }
     runtime.block_on(reader).expect("all were read");
     assert_eq!(link.queued_bytes.load(Ordering::Relaxed), 0);
     drop(outbox);
-    let result = runtime.block_on(task).expect("it ended");
-    // The reader left first.
+    let result = runtime.block_on(task).expect("the sender task finished");
+    // The reader may have disconnected first.
     assert!(matches!(result, Ok(()) | Err(LinkError::Frame(_))), "{result:?}");
 }
 
@@ -298,35 +302,31 @@ fn feature_level_requires_support_from_all_members() {
     let dir = tempfile::tempdir().expect("a directory");
     let cluster = cluster(&dir);
     let missing = || cluster.member_lacking_level(2, 1);
-    assert_eq!(missing().as_deref(), Some("b"), "nobody was met yet");
+    assert_eq!(missing().as_deref(), Some("b"), "no handshakes yet");
     assert_eq!(cluster.member_lacking_level(2, 2), None, "the log proves it");
     assert_eq!(
         cluster.member_lacking_level(3, 2).as_deref(),
         Some("b"),
-        "not of a later level"
+        "the log does not prove a higher level"
     );
-    cluster.validate_hello(hello(|_| ())).expect("let in");
+    cluster.validate_hello(hello(|_| ())).expect("handshake accepted");
     assert_eq!(missing().as_deref(), Some("c"));
     let third = |highest| hello(|hello| (hello.from, hello.birth, hello.versions) = (3, 9, (1, highest)));
     assert_eq!(cluster.validate_hello(third(1)), Ok(1));
-    assert_eq!(missing().as_deref(), Some("c"), "of an early version");
+    assert_eq!(missing().as_deref(), Some("c"), "the peer runs an older version");
     cluster.validate_hello(third(2)).expect("upgraded");
     assert_eq!(missing(), None);
-    cluster.validate_hello(third(1)).expect("let in");
-    assert_eq!(
-        missing().as_deref(),
-        Some("c"),
-        "it went back to the early version"
-    );
+    cluster.validate_hello(third(1)).expect("handshake accepted");
+    assert_eq!(missing().as_deref(), Some("c"), "the peer was downgraded");
     let proved = cluster.member_lacking_level(2, 2);
     assert_eq!(
         proved.as_deref(),
         Some("c"),
-        "what it says counts more than the log"
+        "the handshake takes precedence over the log"
     );
 }
 
-/// Members of other versions read them.
+/// These names are part of the wire protocol between versions.
 #[test]
 fn stream_kind_wire_names_are_stable() {
     let all = [

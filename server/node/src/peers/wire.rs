@@ -1,4 +1,4 @@
-//! What carries a connection between members: TCP, or TLS on it, as the scheme of the URL says.
+//! The transport of a peer connection: TCP or TLS, depending on the URL scheme.
 
 use crate::peers::sender::LinkError;
 use crate::tls::Tls;
@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsStream;
 
-/// A member that can be reached at all takes a connection in this time.
+/// Timeout for the TCP connection to a peer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A connection to another member.
@@ -21,11 +21,11 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) enum PeerStream {
     /// Without TLS.
     Plain(TcpStream),
-    /// With it; the states of TLS are far larger than a socket.
+    /// With TLS. Boxed because the TLS state is far larger than a socket.
     Secure(Box<TlsStream<TcpStream>>),
 }
 
-/// Whether a member's URL is https, and its host with port.
+/// Splits a URL into whether it is HTTPS and its `host:port`.
 pub(crate) fn split_url(url: &str) -> Option<(bool, &str)> {
     let plain = url.strip_prefix("http://").map(|rest| (false, rest));
     let found = plain.or_else(|| url.strip_prefix("https://").map(|rest| (true, rest)));
@@ -33,7 +33,7 @@ pub(crate) fn split_url(url: &str) -> Option<(bool, &str)> {
 }
 
 impl PeerStream {
-    /// Connects to a URL, in limited time.
+    /// Connects to a URL with a timeout.
     pub(crate) async fn connect(url: &str, tls: Option<&Arc<Tls>>) -> Result<PeerStream, LinkError> {
         let (secure, address) = split_url(url).ok_or(LinkError::NoUrl)?;
         let secure = secure || tls.is_some_and(|tls| tls.is_mandatory());
@@ -54,7 +54,7 @@ impl PeerStream {
         Ok(PeerStream::Secure(Box::new(stream)))
     }
 
-    /// Takes a connection that was accepted.
+    /// Wraps an accepted socket, performing the TLS handshake if configured.
     pub(crate) async fn accept(
         socket: TcpStream,
         tls: Option<&Arc<Tls>>,
@@ -74,7 +74,7 @@ impl PeerStream {
         berth_tls::common_name(stream.get_ref().1.peer_certificates()?.first()?)
     }
 
-    /// The same socket once more, for who writes whole frames to it and never waits; none with TLS, whose state is here.
+    /// Duplicates the socket for direct non-blocking writes. `None` with TLS, whose session state cannot be shared.
     pub(crate) fn duplicate(&self) -> io::Result<Option<std::net::TcpStream>> {
         match self {
             PeerStream::Plain(socket) => Ok(Some(socket.as_fd().try_clone_to_owned()?.into())),
@@ -83,7 +83,7 @@ impl PeerStream {
     }
 }
 
-/// Sends all of it; TLS keeps nothing back.
+/// Writes and flushes, so that nothing stays in the TLS buffer.
 pub(crate) async fn send(to: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
     to.write_all(bytes).await?;
     to.flush().await

@@ -1,4 +1,4 @@
-//! A request on its way through a gateway, and its answer on the way back.
+//! HTTP request forwarding in the gateway.
 
 use crate::budget::{Account, Budget, Shares, memory_limit};
 use crate::peers::wire;
@@ -16,10 +16,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// Where a gateway tells of itself.
+/// Path of the gateway's status endpoint.
 const STATUS_PATH: &str = "/v2/config/local/proxy";
 
-/// Headers that belong to one connection (RFC 9110, 7.6.1, and what etcd's proxy drops).
+/// Hop-by-hop headers (RFC 9110, 7.6.1, plus those that etcd's proxy drops).
 const HOP_BY_HOP: [&str; 9] = [
     "connection",
     "keep-alive",
@@ -34,7 +34,7 @@ const HOP_BY_HOP: [&str; 9] = [
 
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
-/// The body of an answer.
+/// A response body.
 type Body = BoxBody<Bytes, std::io::Error>;
 
 fn body_error_response(error: &FormError) -> Response<Body> {
@@ -43,18 +43,18 @@ fn body_error_response(error: &FormError) -> Response<Body> {
         FormError::Truncated => message(StatusCode::BAD_REQUEST, "proxy: unexpected EOF"),
         FormError::Stalled => message(
             StatusCode::REQUEST_TIMEOUT,
-            "proxy: the body did not come in time",
+            "proxy: timed out reading the request body",
         ),
         FormError::Overloaded => message(StatusCode::SERVICE_UNAVAILABLE, "proxy: too many requests"),
     }
 }
 
-/// What all connections share.
+/// State shared by all gateway connections.
 #[derive(Debug)]
 pub(super) struct Gateway {
     members: Arc<Members>,
     read_only: bool,
-    /// For the bodies of requests, which are held until a member has responded.
+    /// Memory budget for request bodies, which are buffered until a member responds.
     budget: Arc<Budget>,
 }
 
@@ -67,14 +67,15 @@ impl Gateway {
         }
     }
 
-    /// Hands a connection of gRPC to a member. What it would write cannot be seen, so a gateway that only reads closes it.
+    /// Tunnels a gRPC connection to a member. A read-only gateway closes it instead, because it cannot filter
+    /// out writes.
     pub(super) async fn tunnel(&self, client: impl AsyncRead + AsyncWrite + Unpin) {
         if !self.read_only {
             super::tunnel::relay(client, &self.members).await;
         }
     }
 
-    /// The answer of the first member that gives one.
+    /// Forwards a request and returns the response of the first member that responds.
     pub(super) async fn respond(&self, request: Request<Incoming>, client: SocketAddr) -> Response<Body> {
         if request.uri().path() == STATUS_PATH {
             return self.status_response(request.method());
@@ -152,9 +153,9 @@ impl Gateway {
                 }
                 Err(failure) => {
                     let error = &failure as &dyn std::error::Error;
-                    tracing::warn!(member = url, error, "a member did not answer");
+                    tracing::warn!(member = url, error, "a member did not respond");
                     self.members.mark_failed(url);
-                    // Of a write that left nobody knows whether it was done: a second one could do it twice.
+                    // A write that was already sent may have been applied, so retrying could apply it twice.
                     if !failure.is_unsent() && !head.method.is_safe() {
                         return bad_gateway(1);
                     }
@@ -164,7 +165,7 @@ impl Gateway {
         bad_gateway(urls.len())
     }
 
-    /// Who requests go to.
+    /// Serves the status endpoint, which lists the upstream members.
     fn status_response(&self, method: &Method) -> Response<Body> {
         if method != Method::GET {
             let mut response = text_response(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
@@ -201,20 +202,20 @@ fn message(status: StatusCode, text: &str) -> Response<Body> {
     response
 }
 
-/// The rest of the body was not read.
+/// Adds `Connection: close`, because the request body was not fully read.
 fn with_connection_close(mut response: Response<Body>) -> Response<Body> {
     let close = HeaderValue::from_static("close");
     response.headers_mut().insert(header::CONNECTION, close);
     response
 }
 
-/// A target without scheme and host, as servers want it.
+/// Strips the scheme and host from a request target.
 fn origin_form(uri: &http::Uri) -> http::Uri {
     let target = uri.path_and_query().map_or("/", |target| target.as_str());
     target.parse().unwrap_or_default()
 }
 
-/// Drops what belongs to one connection only, also by its own words.
+/// Removes hop-by-hop headers, including those listed in `Connection`.
 fn strip_hop_by_hop(headers: &mut HeaderMap) {
     let listed: Vec<HeaderName> = headers
         .get_all(header::CONNECTION)
@@ -224,7 +225,7 @@ fn strip_hop_by_hop(headers: &mut HeaderMap) {
         .filter_map(|name| name.trim().parse().ok())
         .collect();
     for name in listed {
-        // What a message is about is not for the connection to drop.
+        // Do not let the `Connection` header strip `Content-Length` or `Host`.
         if name != header::CONTENT_LENGTH && name != header::HOST {
             headers.remove(name);
         }
@@ -234,7 +235,7 @@ fn strip_hop_by_hop(headers: &mut HeaderMap) {
     }
 }
 
-/// Adds the client to those that the request came through.
+/// Appends the client's address to `X-Forwarded-For`.
 fn forwarded_for(headers: &mut HeaderMap, client: SocketAddr) {
     let before: Vec<&str> = headers
         .get_all(FORWARDED_FOR)

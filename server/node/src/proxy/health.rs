@@ -1,5 +1,5 @@
-//! Leaves a member that is cut off or silent, as long as another one is healthy. Such a member may keep its connections open, and
-//! a watch there would wait forever.
+//! Ejects a partitioned or unresponsive member as long as another one is healthy. Such a member may keep its
+//! connections open, so a watch on it would hang forever.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -22,7 +22,8 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_RESPONSE_BYTES: usize = 4 << 10;
 
-/// Keeps [`Members::ejected`] current. One failed probe may be an election; two in a row count.
+/// Keeps [`Members::ejected`] up to date. Ejection takes two consecutive failed probes, since one may just be
+/// an election.
 pub(super) async fn monitor(members: Arc<Members>) {
     let mut suspected = BTreeSet::new();
     loop {
@@ -49,7 +50,7 @@ pub(super) async fn monitor(members: Arc<Members>) {
     }
 }
 
-/// None for an unhealthy member.
+/// Probes `/health`; `None` if the member is unhealthy.
 async fn probe(members: &Members, url: &str) -> Option<()> {
     let request = Request::builder()
         .uri("/health")
@@ -60,7 +61,7 @@ async fn probe(members: &Members, url: &str) -> Option<()> {
         .await
         .ok()?;
     let is_healthy = !response.status().is_server_error();
-    // Reading it to its end keeps the connection.
+    // Drain the body so that the connection can be reused.
     Limited::new(response.into_body(), MAX_RESPONSE_BYTES)
         .collect()
         .await
@@ -68,8 +69,8 @@ async fn probe(members: &Members, url: &str) -> Option<()> {
     is_healthy.then_some(())
 }
 
-/// The body of a member's response, which ends when that member is abandoned. Clients repeat a watch that ends without an event.
-/// A body that has begun ends with an error, so that no client takes it for complete.
+/// A response body that ends when its member is ejected. Clients retry a watch that ends without an event. A
+/// partially sent body ends with an error, so that it is not mistaken for complete.
 pub(super) struct EjectableBody<B> {
     pub(super) body: B,
     pub(super) has_started: bool,

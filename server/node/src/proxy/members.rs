@@ -1,4 +1,4 @@
-//! The members that a gateway knows: which are tried, which failed, and who is new.
+//! The gateway's upstream members: endpoint selection, failure tracking and discovery.
 
 use crate::bootstrap::{self};
 use crate::config::InitialMember;
@@ -21,47 +21,46 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-/// One question for the list of members takes no longer.
+/// Timeout for one member list request.
 const LIST_TIMEOUT: Duration = Duration::from_secs(3);
-/// A list of members is not longer than this, by far.
+/// Size limit for a member list response, far above any real one.
 const MAX_LIST_BYTES: usize = 256 << 10;
-/// Members that are tracked; a list of more is cut.
+/// Maximum tracked members; longer lists are truncated.
 const MAX_MEMBERS: usize = 64;
-/// Until the list was seen once it is asked for this often.
+/// Refresh interval until the member list has been fetched once.
 const STARTUP_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
-/// And for so many further looks, while a member in it has not told where clients reach it: it may have been started just now,
-/// or never.
+/// Maximum extra fast refreshes while a listed member has no client URLs. It may have just started, or may never start.
 const MAX_STARTUP_REFRESHES: u32 = 60;
 
-/// What is kept of the members between two lives, as etcd's proxy does.
+/// The peer URLs persisted across restarts, as in etcd's proxy.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct SavedPeerUrls {
     #[serde(rename = "PeerURLs")]
     peer_urls: Vec<String>,
 }
 
-/// A member that requests go to.
+/// An upstream member's client URL.
 #[derive(Debug, Clone)]
 struct Endpoint {
     url: String,
-    /// It failed, and is not tried until then.
+    /// After a failure, the time until which this endpoint is skipped.
     retry_at: Option<Instant>,
 }
 
-/// The members.
+/// The gateway's view of the cluster members.
 #[derive(Debug)]
 pub(super) struct Members {
     endpoints: Mutex<Vec<Endpoint>>,
-    /// The id of their cluster, as answers name it.
+    /// The cluster ID from the `X-Etcd-Cluster-Id` response header.
     cluster: Mutex<Option<HeaderValue>>,
-    /// Where other members reach them, for when no endpoint answers.
+    /// Peer URLs, used for discovery when no client endpoint responds.
     peer_urls: Mutex<Vec<String>>,
     pub(super) upstream: Arc<Upstream>,
     /// The URLs of unhealthy members, while another one is healthy.
     pub(super) ejected: watch::Sender<BTreeSet<String>>,
-    /// Members at their URLs for each other, for etcd's, which tell there by HTTP.
+    /// HTTP client for the peer URLs of etcd members, which serve the member list there.
     peers: Arc<Upstream>,
-    /// For Berth's, which tell there by their own words; none without a certificate.
+    /// TLS settings for querying Berth members over the peer protocol; `None` without a certificate.
     peer_tls: Option<Arc<Tls>>,
     failure_wait: Duration,
     interval: Duration,
@@ -112,12 +111,12 @@ impl Members {
         self.endpoints.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// All URLs, for people.
+    /// All endpoint URLs, including unavailable ones.
     pub(super) fn urls(&self) -> Vec<String> {
         self.lock().iter().map(|endpoint| endpoint.url.clone()).collect()
     }
 
-    /// The URLs of the members that are tried now, in their order.
+    /// The URLs of the available members, in the order to try them.
     pub(super) fn available(&self) -> Vec<String> {
         let now = Instant::now();
         let endpoints = self.lock();
@@ -128,13 +127,13 @@ impl Members {
         ready.map(|endpoint| endpoint.url.clone()).collect()
     }
 
-    /// Resolves when the connections to a member are to be closed.
+    /// Resolves when the member is ejected and its connections must close.
     pub(super) fn until_ejected(&self, url: &str) -> impl Future<Output = ()> + Send + Sync + use<> {
         let (mut ejected, url) = (self.ejected.subscribe(), url.to_owned());
         async move { while !ejected.borrow_and_update().contains(&url) && ejected.changed().await.is_ok() {} }
     }
 
-    /// A member did not answer.
+    /// Marks a member as failed for `failure_wait`.
     pub(super) fn mark_failed(&self, url: &str) {
         let retry_at = Instant::now() + self.failure_wait;
         for endpoint in self.lock().iter_mut().filter(|endpoint| endpoint.url == url) {
@@ -142,7 +141,7 @@ impl Members {
         }
     }
 
-    /// Takes a list of URLs, in an order of its own; what is known of those that were there stays.
+    /// Replaces the endpoints with a shuffled list, keeping the failure state of existing ones.
     fn set(&self, urls: Vec<String>) {
         let mut fresh: Vec<Endpoint> = Vec::new();
         for url in urls.into_iter().take(MAX_MEMBERS) {
@@ -150,7 +149,7 @@ impl Members {
             if !is_valid_endpoint(&url) {
                 tracing::warn!(
                     url,
-                    "a member is left out: it is not http://HOST:PORT or https://HOST:PORT"
+                    "skipping a member whose URL is not http://HOST:PORT or https://HOST:PORT"
                 );
                 continue;
             }
@@ -167,7 +166,7 @@ impl Members {
                     .iter()
                     .all(|known| fresh.iter().any(|new| new.url == known.url))
         };
-        // The order stays too while the members do: their connections are open.
+        // If the set is unchanged, keep the order so that open connections are reused.
         if same(&endpoints) {
             return;
         }
@@ -176,21 +175,22 @@ impl Members {
             endpoint.retry_at = known.and_then(|known| known.retry_at);
         }
         let list: Vec<&str> = fresh.iter().map(|endpoint| endpoint.url.as_str()).collect();
-        tracing::info!(members = list.join(","), "requests go to these members");
+        tracing::info!(members = list.join(","), "forwarding requests to these members");
         let urls: Vec<String> = fresh.iter().map(|endpoint| endpoint.url.clone()).collect();
         self.upstream.keep_only(&urls);
         *endpoints = fresh;
     }
 
-    /// Whether an answer comes from the cluster that the gateway serves, as far as it tells.
+    /// Whether a response's cluster ID matches the expected one. True if either is unknown.
     fn matches_cluster_id(&self, headers: &HeaderMap) -> bool {
         let expected = self.cluster.lock().unwrap_or_else(PoisonError::into_inner);
         let reported = headers.get(X_ETCD_CLUSTER_ID);
         expected.is_none() || reported.is_none() || *expected == reported.cloned()
     }
 
-    /// Whether an answer may be given to a client. A member that was restored from a backup is one of another cluster: what it
-    /// answers is old, and what is written there is lost. It counts as failed, unless it is what is left.
+    /// Whether a response may be passed to the client. A member restored from a backup has a different
+    /// cluster ID: its data is stale and writes to it would be lost. It is marked failed unless no other
+    /// member responds.
     pub(super) async fn accepts_response(&self, url: &str, headers: &HeaderMap) -> bool {
         if self.matches_cluster_id(headers) {
             return true;
@@ -198,16 +198,13 @@ impl Members {
         self.refresh().await;
         let matches = self.matches_cluster_id(headers);
         if !matches {
-            tracing::warn!(
-                member = url,
-                "a member belongs to another cluster: nothing is asked of it"
-            );
+            tracing::warn!(member = url, "a member belongs to another cluster: skipping it");
             self.mark_failed(url);
         }
         matches
     }
 
-    /// The same for a member whose answers the gateway will not see: it is asked before.
+    /// Checks a member's cluster ID up front, for tunnels whose responses the gateway cannot inspect.
     pub(super) async fn serves_cluster(&self, url: &str) -> bool {
         let Some((headers, _)) = fetch_members(&self.upstream, url, "/v2/members").await else {
             self.mark_failed(url);
@@ -216,8 +213,8 @@ impl Members {
         self.accepts_response(url, &headers).await
     }
 
-    /// Asks one after the other for the list of members. None if nobody told of use; else whether it was all. Members of another
-    /// cluster count when nobody else answers.
+    /// Fetches the member list from the first endpoint that responds, using another cluster's members only as
+    /// a fallback. Returns whether all members have client URLs, or `None` without a usable list.
     async fn refresh(&self) -> Option<bool> {
         let mut other = None;
         for url in self.urls() {
@@ -249,7 +246,7 @@ impl Members {
                 });
                 return self.update(members.collect());
             }
-            // A member of etcd itself tells on its port for members, by HTTP.
+            // etcd members serve the list over HTTP on their peer port.
             if let Ok(Some((_, members))) =
                 timeout(LIST_TIMEOUT, fetch_members(&self.peers, &url, "/members")).await
             {
@@ -265,7 +262,8 @@ impl Members {
         self.update(members)
     }
 
-    /// Takes what a member told, and says whether all were in it. Who has told no URL yet cannot be reached.
+    /// Applies a member list and returns whether all members have client URLs. Members without one are not
+    /// reachable yet.
     fn update(&self, members: Vec<Member>) -> Option<bool> {
         let clients: Vec<String> = members
             .iter()
@@ -287,7 +285,7 @@ impl Members {
         Some(complete)
     }
 
-    /// The list for the next start. Without it that goes by the flags.
+    /// Saves the peer URLs for the next start, which otherwise uses the flags.
     fn save_peer_urls(&self, saved: SavedPeerUrls) {
         let Some(file) = &self.state_file else { return };
         let temp_path = file.with_extension("tmp");
@@ -297,18 +295,18 @@ impl Members {
             .and_then(|()| std::fs::write(&temp_path, serde_json::to_vec(&saved).unwrap_or_default()))
             .and_then(|()| std::fs::rename(&temp_path, file));
         if let Err(error) = written {
-            tracing::warn!(%error, file = %file.display(), "the members are not kept for the next start");
+            tracing::warn!(%error, file = %file.display(), "cannot save the member list");
         }
     }
 }
 
-/// What settings, records, a directory or an earlier life tell of the members: URLs for clients, and those for each other.
+/// The initial client URLs and peer URLs, from the config, SRV records, the discovery URL or the state file.
 async fn initial_urls(config: &ProxyConfig) -> Result<(Vec<String>, Vec<String>), NodeError> {
     let saved = config
         .state_file
         .as_ref()
         .and_then(|file| std::fs::read(file).ok());
-    // One that cannot be read is made anew.
+    // An unreadable state file is ignored and rewritten later.
     let saved: SavedPeerUrls = saved
         .and_then(|saved| serde_json::from_slice(&saved).ok())
         .unwrap_or_default();
@@ -328,7 +326,7 @@ async fn initial_urls(config: &ProxyConfig) -> Result<(Vec<String>, Vec<String>)
                 peer_urls.extend(members);
             }
             Err(error) if has_saved => {
-                tracing::warn!(%error, "going on with the members of the last time");
+                tracing::warn!(%error, "using the saved member list");
             }
             Err(error) => return Err(error.into()),
         }
@@ -342,7 +340,8 @@ async fn initial_urls(config: &ProxyConfig) -> Result<(Vec<String>, Vec<String>)
     Ok((endpoints, peer_urls))
 }
 
-/// The list as a member has it, behind the headers of its answer. The port for clients gives a document with it, that for members the list itself.
+/// Fetches a member list and the response headers. The client port wraps the list in an object; the peer port
+/// returns a bare array.
 async fn fetch_members(upstream: &Arc<Upstream>, url: &str, path: &str) -> Option<(HeaderMap, Vec<Member>)> {
     let (_, address) = wire::split_url(url)?;
     let request = Request::builder()
@@ -356,7 +355,7 @@ async fn fetch_members(upstream: &Arc<Upstream>, url: &str, path: &str) -> Optio
             tracing::debug!(
                 member = url,
                 error = &failure as &dyn std::error::Error,
-                "no list of members"
+                "cannot fetch the member list"
             );
             return None;
         }
@@ -372,7 +371,7 @@ async fn fetch_members(upstream: &Arc<Upstream>, url: &str, path: &str) -> Optio
     Some((head.headers, members))
 }
 
-/// Looks at the list again and again, more often until it was seen once.
+/// Refreshes the member list periodically, more often until the first success.
 pub(super) async fn track(members: Arc<Members>) {
     let (mut initialized, mut attempts) = (false, 0);
     loop {
@@ -390,7 +389,7 @@ pub(super) async fn track(members: Arc<Members>) {
     }
 }
 
-/// Whether it is a scheme, a host and a port, and nothing else.
+/// Whether the URL is exactly `scheme://host:port`.
 fn is_valid_endpoint(url: &str) -> bool {
     let address = wire::split_url(url).and_then(|(_, address)| address.rsplit_once(':'));
     address.is_some_and(|(host, port)| {
@@ -398,10 +397,10 @@ fn is_valid_endpoint(url: &str) -> bool {
     })
 }
 
-/// Not all gateways go to the same member first.
+/// Shuffles the endpoints so that gateways spread their load across members.
 fn shuffle(endpoints: &mut [Endpoint]) {
     for last in (1..endpoints.len()).rev() {
-        // Without random numbers the order stays.
+        // If the RNG fails, a fixed order is used.
         let index = random().unwrap_or(0) % (last as u64 + 1);
         endpoints.swap(last, usize::try_from(index).unwrap_or(0));
     }

@@ -1,12 +1,12 @@
-//! gRPC through a gateway: the whole connection goes to one member. When that member is lost the client connects again, and
-//! gets another.
+//! gRPC through the gateway: the whole connection is tunneled to one member. If that member fails, the client
+//! reconnects and gets another.
 
 use super::members::Members;
 use crate::http::{HTTP2_PREFACE, Replayed};
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 
-/// Reads until it is known whether a client speaks HTTP/2. None if it leaves before.
+/// Reads just enough to detect the HTTP/2 preface. `None` if the client disconnects first.
 pub(super) async fn sniff<S: AsyncRead + Unpin>(mut socket: S) -> Option<(bool, Replayed<S>)> {
     let mut first = BytesMut::with_capacity(HTTP2_PREFACE.len());
     while first.len() < HTTP2_PREFACE.len() && HTTP2_PREFACE.starts_with(&first) {
@@ -22,7 +22,7 @@ pub(super) async fn sniff<S: AsyncRead + Unpin>(mut socket: S) -> Option<(bool, 
     ))
 }
 
-/// Passes bytes both ways until one side ends.
+/// Copies bytes between the client and a member until the connection closes.
 pub(super) async fn relay(mut client: impl AsyncRead + AsyncWrite + Unpin, members: &Members) {
     for url in members.available() {
         let serves = tokio::select! {
@@ -41,7 +41,7 @@ pub(super) async fn relay(mut client: impl AsyncRead + AsyncWrite + Unpin, membe
             }
             Err(failure) => {
                 let error = &failure as &dyn std::error::Error;
-                tracing::warn!(member = url, error, "a member did not answer");
+                tracing::warn!(member = url, error, "a member did not respond");
                 members.mark_failed(&url);
             }
         }

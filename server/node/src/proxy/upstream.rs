@@ -1,4 +1,4 @@
-//! Connections to members: one request each at a time, kept for the next one.
+//! A pool of keep-alive connections to members, each carrying one request at a time.
 
 use crate::peers::wire::{self, PeerStream};
 use crate::proxy::configure_socket;
@@ -15,27 +15,27 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
-/// Idle connections kept to one member; one more is closed.
+/// Maximum idle connections per member; further ones are closed.
 const MAX_IDLE: usize = 64;
-/// An idle connection is not used after this time: members close theirs after a minute, and one that is being closed
+/// Idle connections older than this are not reused. Members close idle connections too, and racing with that
 /// would lose a write.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
-/// A member of which nothing is heard for so long is asked whether it is still there: a watch may be silent for days.
+/// Idle time before TCP keepalive probes are sent to a member. A watch may be idle for days.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
 
 type Sender = SendRequest<Full<Bytes>>;
 
-/// Why a member did not answer.
+/// Why a request to a member failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum UpstreamError {
-    /// The request did not leave: it has no effect.
+    /// The request was not sent and had no effect.
     #[error("cannot connect")]
     Unsent(#[source] std::io::Error),
-    /// What became of it is not known.
-    #[error("the exchange broke")]
+    /// The connection failed; the outcome is unknown.
+    #[error("HTTP request failed")]
     Broken(#[source] hyper::Error),
-    /// No answer in time; what became of it is not known.
-    #[error("no answer in time")]
+    /// The request timed out; the outcome is unknown.
+    #[error("request timed out")]
     Timeout,
 }
 
@@ -46,10 +46,10 @@ impl UpstreamError {
     }
 }
 
-/// The connections to all members.
+/// The connection pool for all members.
 #[derive(Debug)]
 pub(super) struct Upstream {
-    /// By URL.
+    /// Idle connections by member URL.
     idle: Mutex<HashMap<String, Vec<(Instant, Sender)>>>,
     dial_timeout: Duration,
     write_ms: Option<u32>,
@@ -74,14 +74,14 @@ impl Upstream {
         }
     }
 
-    /// Sends a request to a member by its URL, and returns with the head of the answer.
+    /// Sends a request to a member and returns once the response headers arrive.
     pub(super) async fn send(
         self: &Arc<Self>,
         url: &str,
         mut request: Request<Full<Bytes>>,
     ) -> Result<Response<Incoming>, UpstreamError> {
         while let Some(mut sender) = self.take(url) {
-            // One that was closed meanwhile takes no request, and gives it back.
+            // If the pooled connection was closed meanwhile, the unsent request is handed back.
             let Some(sent) = self.with_read_timeout(sender.try_send_request(request)).await else {
                 return Err(UpstreamError::Timeout);
             };
@@ -146,7 +146,7 @@ impl Upstream {
             .await;
         let (sender, connection) =
             handshake.map_err(|error| UpstreamError::Unsent(std::io::Error::other(error)))?;
-        // It ends with the sender and the last answer.
+        // The connection task exits once the sender and the last response are dropped.
         tokio::spawn(connection);
         Ok(sender)
     }
@@ -162,7 +162,7 @@ impl Upstream {
         None
     }
 
-    /// Keeps a connection once its answer has been read to the end.
+    /// Returns a connection to the pool once its response has been fully read.
     fn return_to_pool(self: &Arc<Self>, url: &str, mut sender: Sender) {
         let (upstream, url) = (Arc::clone(self), url.to_owned());
         tokio::spawn(async move {
@@ -178,7 +178,7 @@ impl Upstream {
         });
     }
 
-    /// Forgets the connections to all members but these.
+    /// Drops idle connections to members not in `urls`.
     pub(super) fn keep_only(&self, urls: &[String]) {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
         idle.retain(|url, _| urls.contains(url));

@@ -1,4 +1,4 @@
-//! The TLS of one port while it is in use: handshakes in limited time, and files that are read again when they change.
+//! A port's TLS runtime: handshakes with timeouts, and certificate reloading.
 
 use crate::tls::verify::NameNotAllowed;
 use crate::tls::{Port, Setting, TlsError, TlsSettings, material, names, verify};
@@ -16,44 +16,44 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 use tokio_rustls::{TlsConnector, TlsStream};
 
-/// From the connection to the end of the handshake. Whoever needs longer is cut off.
+/// Time allowed from TCP connect to a completed handshake.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Handshakes of a port that go on at a time: each costs some 50 KiB and signatures. Further connections wait for their turn,
-/// and lose their time with it.
+/// Maximum concurrent handshakes per port; each costs about 50 KiB and signature operations. Further
+/// connections wait, which counts against their timeout.
 const MAX_HANDSHAKES: usize = 1_024;
-/// Refusals that are logged in each such time; the rest is for whoever looks at the debug log.
+/// Handshake failures logged as warnings per interval; the rest are logged at debug level.
 const MAX_LOGGED: u32 = 10;
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Why a connection has no TLS.
+/// Why a TLS connection could not be established.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HandshakeError {
     /// The handshake failed.
     #[error("handshake failed")]
     Handshake(#[source] io::Error),
-    /// The certificate is one of an authority, but of nobody who is let in.
+    /// The certificate is signed by a trusted CA, but its name is not allowed.
     #[error(transparent)]
     NameNotAllowed(#[from] NameNotAllowed),
-    /// It took too long.
-    #[error("no handshake in time")]
+    /// The handshake timed out.
+    #[error("handshake timed out")]
     Timeout,
-    /// The client left, or the socket broke.
+    /// The client disconnected or the socket failed.
     #[error("connection broke")]
     Io(#[from] io::Error),
-    /// The client speaks HTTP and no TLS; it was told.
+    /// The client sent plaintext HTTP and has received an error response.
     #[error("an HTTP request without TLS")]
     PlaintextHttp,
-    /// The member calls from where its certificate does not say it is.
-    #[error("its certificate is not for {0}, where it calls from")]
+    /// The peer's source address is not covered by its certificate.
+    #[error("its certificate is not for {0}, its source address")]
     AddressMismatch(IpAddr),
-    /// There is nothing to tell right members by.
-    #[error("its URL is https, but there is no --peer-trusted-ca-file to know it by")]
+    /// No CA is configured for verifying peers.
+    #[error("its URL is https, but there is no --peer-trusted-ca-file to verify it with")]
     NoPeerCa,
-    /// There is nothing to tell right servers by.
-    #[error("this system has no list of trusted authorities, and no file was named")]
+    /// No CA is configured, and the system has no CA bundle.
+    #[error("this system has no CA bundle, and no CA file was given")]
     NoSystemCas,
-    /// A URL's host is none.
-    #[error("{0:?} is no name that a certificate could be for")]
+    /// The URL's host is not a valid server name.
+    #[error("{0:?} is not a valid TLS server name")]
     InvalidServerName(String),
 }
 
@@ -77,21 +77,21 @@ impl HandshakeError {
     }
 }
 
-/// What the files make.
+/// The rustls configs built from the certificate files.
 #[derive(Debug)]
 struct Configs {
     server: Arc<ServerConfig>,
     client: Option<Arc<ClientConfig>>,
 }
 
-/// Refusals that were logged lately.
+/// Rate limiter state for logging handshake failures.
 #[derive(Debug)]
 struct LogRateLimit {
     since: Instant,
     count: u32,
 }
 
-/// The TLS of a port.
+/// The TLS acceptor and connector of one port.
 #[derive(Debug)]
 pub(crate) struct Tls {
     port: Port,
@@ -102,7 +102,7 @@ pub(crate) struct Tls {
 }
 
 impl Tls {
-    /// Reads the files.
+    /// Loads the certificate files.
     pub(crate) fn open(port: Port, settings: TlsSettings) -> Result<Tls, TlsError> {
         Ok(Tls {
             port,
@@ -116,22 +116,23 @@ impl Tls {
         })
     }
 
-    /// Whether all members have certificates of one authority, as hosts do. Then none is ever called without TLS.
+    /// Whether all members have certificates from one CA, as container hosts do. If so, peers are never
+    /// dialed without TLS.
     pub(crate) fn is_mandatory(&self) -> bool {
         self.settings.peer_server_name.is_some()
     }
 
-    /// The files as they are now, or were a moment ago.
+    /// The current configs, reloaded first if a check is due.
     async fn configs(self: &Arc<Self>) -> Arc<Configs> {
         if self.configs.is_due() {
             let tls = Arc::clone(self);
-            // A task that is gone is a process that ends.
+            // A cancelled task means that the process is shutting down.
             drop(tokio::task::spawn_blocking(move || tls.reload_if_changed()).await);
         }
         self.configs.get()
     }
 
-    /// Reads the files again if they changed. What cannot be used is told once and leaves everything as it was.
+    /// Reloads the files if they changed. On failure, logs once and keeps the old config.
     fn reload_if_changed(&self) {
         let certificate = self.port.flag(Setting::Cert);
         match self
@@ -139,15 +140,15 @@ impl Tls {
             .reload_if_changed(|| configs(self.port, &self.settings))
         {
             None => {}
-            Some(Ok(())) => tracing::info!(flag = certificate, "certificates read again"),
+            Some(Ok(())) => tracing::info!(flag = certificate, "certificates reloaded"),
             Some(Err(error)) => tracing::error!(
                 error = &error as &dyn std::error::Error,
-                "new certificates cannot be used; going on with the old ones"
+                "new certificates cannot be used; keeping the old ones"
             ),
         }
     }
 
-    /// Makes TLS of a connection that was accepted. Whoever is refused is told why, as far as TLS lets.
+    /// Performs the server-side handshake. Rejected clients are sent the reason where TLS allows.
     pub(crate) async fn accept(
         self: &Arc<Self>,
         socket: TcpStream,
@@ -166,13 +167,13 @@ impl Tls {
         socket: TcpStream,
     ) -> Result<tokio_rustls::server::TlsStream<TcpStream>, HandshakeError> {
         let socket = await_hello(socket).await.map_err(HandshakeError::of)?;
-        // It is never closed.
+        // The semaphore is never closed.
         let _permit = self.handshake_slots.acquire().await.ok();
         let config = Arc::clone(&self.configs().await.server);
         accept_tls(socket, config).await.map_err(HandshakeError::of)
     }
 
-    /// The same for a member that calls, which has to be where its certificate says.
+    /// Accepts a peer connection and checks its source address against its certificate.
     pub(crate) async fn accept_member(
         self: &Arc<Self>,
         socket: TcpStream,
@@ -191,7 +192,7 @@ impl Tls {
         Ok(TlsStream::Server(stream))
     }
 
-    /// Calls another member, whose host is as in its URL.
+    /// Performs the client-side handshake with a peer. `host` is taken from its URL.
     pub(crate) async fn connect(
         self: &Arc<Self>,
         socket: TcpStream,
@@ -213,7 +214,7 @@ impl Tls {
     fn log_failure(&self, client: Option<SocketAddr>, failure: &HandshakeError) {
         let (port, client) = (self.port, client.map(tracing::field::display));
         let error = failure as &dyn std::error::Error;
-        // Who only looks whether the port is open is no news.
+        // Do not warn about mere port probes.
         let should_warn = !matches!(failure, HandshakeError::Io(_)) && {
             let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
             if logged.since.elapsed() >= LOG_INTERVAL {
@@ -233,19 +234,19 @@ impl Tls {
     }
 }
 
-/// The common name of the certificate that the client had to show.
+/// The common name of the verified client certificate.
 pub(crate) fn client_name(stream: &tokio_rustls::server::TlsStream<TcpStream>) -> Option<Arc<str>> {
     common_name(client_certificate(stream)?)
 }
 
-/// None are asked for that are not verified.
+/// The client's leaf certificate. Any certificate that is requested is also verified.
 fn client_certificate(
     stream: &tokio_rustls::server::TlsStream<TcpStream>,
 ) -> Option<&CertificateDer<'static>> {
     stream.get_ref().1.peer_certificates()?.first()
 }
 
-/// What the files of a port make.
+/// Builds a port's rustls configs from its files.
 fn configs(port: Port, settings: &TlsSettings) -> Result<Configs, TlsError> {
     let provider = Arc::new(settings.protocol.provider());
     let versions = settings.protocol.versions();
@@ -261,19 +262,19 @@ fn configs(port: Port, settings: &TlsSettings) -> Result<Configs, TlsError> {
     };
     let mut server = builder.with_cert_resolver(material.identity.resolver());
     if settings.require_client_cert {
-        // A session that is taken up again shows no certificate, so that one which was revoked would still do.
+        // Disable session resumption: it skips certificate verification, so a revoked certificate would still work.
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
     }
     if port == Port::Clients {
-        // The first of these that a client offers counts: only gRPC, which offers nothing else, gets HTTP/2.
+        // Prefer HTTP/1.1 in ALPN, so that only gRPC clients, which offer nothing else, get HTTP/2.
         server.alpn_protocols = vec![b"http/1.1".to_vec(), b"h2".to_vec()];
         return Ok(Configs {
             server: Arc::new(server),
             client: None,
         });
     }
-    // How other members are called: the certificate of the port is shown to them.
+    // The client config for dialing peers, which presents the peer port's certificate.
     let client = match verify::server_verifier(settings, &material, &provider) {
         None => None,
         Some(called) => {

@@ -1,4 +1,4 @@
-//! TLS towards servers that are called as a client calls them: members behind a gateway, and a discovery service.
+//! Client-side TLS, for the gateway's upstream members and for discovery services.
 
 use crate::tls::accept::{HANDSHAKE_TIMEOUT, HandshakeError};
 use crate::tls::{TlsError, material};
@@ -11,23 +11,23 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::{TlsConnector, TlsStream};
 
-/// A file, and the flag that named it.
+/// A file path and the flag that specified it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamedFile {
-    /// The flag, for what is said about the file.
+    /// The flag, for error messages.
     pub flag: &'static str,
-    /// The file: PEM.
+    /// The path of the PEM file.
     pub path: PathBuf,
 }
 
-/// How servers are called over TLS.
+/// TLS settings for outbound connections.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientTlsSettings {
-    /// The authorities whose certificates are taken; those of the system without it.
+    /// The trusted CAs; defaults to the system CAs.
     pub ca: Option<NamedFile>,
-    /// The certificate that is shown where one is demanded, with those between it and the authority.
+    /// The client certificate with any intermediates, presented on request.
     pub cert: Option<NamedFile>,
-    /// Its private key.
+    /// The client certificate's private key.
     pub key: Option<NamedFile>,
 }
 
@@ -38,19 +38,19 @@ impl ClientTlsSettings {
     }
 }
 
-/// Calls servers over TLS. Files that change are read again; the connections that are open go on.
+/// A TLS connector that reloads its files when they change. Existing connections are unaffected.
 #[derive(Debug)]
 pub(crate) struct ClientTls {
     settings: ClientTlsSettings,
-    /// None while the system has no list of authorities.
+    /// `None` if no CA is configured and the system has no CA bundle.
     config: Reload<Option<Arc<ClientConfig>>>,
 }
 
 impl ClientTls {
-    /// Reads the files.
+    /// Loads the certificate files.
     ///
     /// # Errors
-    /// One of them cannot be used. A system without a list of authorities is no error before a server is called.
+    /// A file is unusable. A missing system CA bundle is only reported on connect.
     pub(crate) fn open(settings: ClientTlsSettings) -> Result<ClientTls, TlsError> {
         Ok(ClientTls {
             config: Reload::new(settings.files(), || config(&settings))?,
@@ -58,19 +58,19 @@ impl ClientTls {
         })
     }
 
-    /// Reads the files again if they changed. What cannot be used leaves everything as it was.
+    /// Reloads the files if they changed. On failure, keeps the old config.
     fn reload_if_changed(&self) {
         match self.config.reload_if_changed(|| config(&self.settings)) {
             None => {}
-            Some(Ok(())) => tracing::info!("certificates for calling servers read again"),
+            Some(Ok(())) => tracing::info!("outbound TLS certificates reloaded"),
             Some(Err(error)) => tracing::error!(
                 error = &error as &dyn std::error::Error,
-                "new certificates for calling servers cannot be used; going on with the old ones"
+                "new outbound TLS certificates cannot be used; keeping the old ones"
             ),
         }
     }
 
-    /// Makes TLS of a connection to a host, which is as in its URL.
+    /// Performs the client-side handshake. `host` is taken from the URL.
     pub(crate) async fn connect(
         self: &Arc<Self>,
         socket: TcpStream,
@@ -81,7 +81,7 @@ impl ClientTls {
             .map_err(|_| HandshakeError::InvalidServerName(host.to_owned()))?;
         if self.config.is_due() {
             let tls = Arc::clone(self);
-            // A task that is gone is a process that ends.
+            // A cancelled task means that the process is shutting down.
             drop(tokio::task::spawn_blocking(move || tls.reload_if_changed()).await);
         }
         let config = self

@@ -1,8 +1,8 @@
-//! Why a port has no TLS.
+//! TLS configuration errors.
 
 use berth_tls::NamedFileError;
 
-/// TLS as it was asked for cannot be. Each error names the flag.
+/// An invalid TLS configuration. Each error names the flag at fault.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// An address is served over TLS, but there is no certificate.
@@ -10,7 +10,7 @@ pub enum TlsError {
     NoCertificate {
         /// The flag that is missing.
         flag: &'static str,
-        /// What is listened on.
+        /// A description of the affected listen addresses.
         listen: &'static str,
     },
     /// There is a certificate, but nothing is served over TLS.
@@ -18,70 +18,70 @@ pub enum TlsError {
     UnusedCertificate {
         /// The flag that has no effect.
         flag: &'static str,
-        /// What is listened on.
+        /// A description of the affected listen addresses.
         listen: &'static str,
     },
-    /// One half of a pair is missing.
+    /// Only one of a port's certificate and key flags was given.
     #[error("{given}: {missing} is needed with it")]
     IncompleteKeyPair {
-        /// What was given.
+        /// The flag that was given.
         given: &'static str,
-        /// What is missing.
+        /// The missing flag.
         missing: &'static str,
     },
-    /// A certificate without its key, or a key without its certificate.
+    /// A client certificate without its key, or the reverse.
     #[error("{given}: a certificate and its key are needed together")]
     IncompleteClientKeyPair {
-        /// What was given.
+        /// The flag that was given.
         given: &'static str,
     },
     /// A setting has no effect without another one.
     #[error("{given}: it has no effect without {needed}")]
     RequiresFlag {
-        /// What was given.
+        /// The flag that was given.
         given: &'static str,
-        /// What is missing.
+        /// The flag it requires.
         needed: &'static str,
     },
-    /// Two settings exclude each other.
-    #[error("{one}: not together with {other}")]
+    /// Two flags are mutually exclusive.
+    #[error("{one}: cannot be used with {other}")]
     ConflictingFlags {
-        /// One of them.
+        /// The first flag.
         one: &'static str,
-        /// The other one.
+        /// The conflicting flag.
         other: &'static str,
     },
-    /// A suite that nobody knows.
-    #[error("{flag}: {name:?} is no cipher suite that is known here; the names are those of IANA")]
+    /// An unknown cipher suite.
+    #[error("{flag}: {name:?} is not a known cipher suite; use IANA names")]
     UnknownSuite {
         /// The flag.
         flag: &'static str,
-        /// The name.
+        /// The cipher suite name.
         name: String,
     },
-    /// The list of suites has no end.
+    /// The cipher suite list is too long.
     #[error("{flag}: more than {limit} names")]
     TooManySuites {
         /// The flag.
         flag: &'static str,
-        /// The most there may be.
+        /// The maximum number of names.
         limit: usize,
     },
-    /// Nothing of a list of suites has an effect.
-    #[error("{flag}: none of them is spoken with the versions that are")]
+    /// None of the listed cipher suites is usable.
+    #[error("{flag}: none of them is supported with the enabled TLS versions")]
     NoSuite {
         /// The flag.
         flag: &'static str,
     },
-    /// Every handshake would fail.
+    /// No enabled cipher suite is compatible with the certificate's key.
     #[error("{suites}: none of them goes with the key of {flag}")]
     NoSuiteForKey {
-        /// The flag of the suites.
+        /// The cipher suites flag.
         suites: &'static str,
-        /// The flag of the certificate.
+        /// The certificate flag.
         flag: &'static str,
     },
-    /// A version that is not spoken.
+    /// An unsupported TLS version.
     #[error("{flag} {version:?}: it can be TLS1.2 or TLS1.3")]
     Version {
         /// The flag.
@@ -89,29 +89,29 @@ pub enum TlsError {
         /// The version.
         version: String,
     },
-    /// No version is left.
+    /// The minimum TLS version is above the maximum.
     #[error("{min}: it is above {max}")]
     EmptyVersionRange {
-        /// The flag of the least one.
+        /// The minimum version flag.
         min: &'static str,
-        /// The flag of the highest one.
+        /// The maximum version flag.
         max: &'static str,
     },
     /// Another member can only be reached over TLS.
     #[error("--initial-cluster: {url} is https, which needs {flag}")]
     PeerRequiresTls {
-        /// Its URL.
+        /// The peer's URL.
         url: String,
         /// The flag that is missing.
         flag: &'static str,
     },
-    /// The others are told one thing, and the member does another.
-    #[error("--initial-cluster: this member's {url} and what it listens on are not both https, or both http")]
+    /// The scheme of this member's advertised peer URL does not match its listener.
+    #[error("--initial-cluster: this member's {url} and its listen address are not both https, or both http")]
     SchemeMismatch {
-        /// The URL that they are told.
+        /// The advertised URL.
         url: String,
     },
-    /// The library refuses its own versions.
+    /// rustls rejected the protocol configuration.
     #[error("TLS cannot be set up")]
     Setup(#[source] rustls::Error),
     /// A file cannot be used.

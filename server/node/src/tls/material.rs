@@ -1,4 +1,4 @@
-//! What the files of a port hold.
+//! Loads a port's certificate, key, CAs and CRLs.
 
 use crate::tls::{Port, Setting, TlsError, TlsSettings};
 use berth_tls::{FileError, Pem, TlsIdentity, TlsIdentityError, TrustedCas};
@@ -6,21 +6,21 @@ use rustls::crypto::CryptoProvider;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// What the files hold.
+/// A port's parsed certificate, key and trusted CAs.
 pub(crate) struct Material {
     pub(crate) identity: TlsIdentity,
     pub(crate) trusted_cas: Option<Arc<TrustedCas>>,
 }
 
 impl TlsSettings {
-    /// All files of a port.
+    /// The paths of all configured TLS files.
     pub(crate) fn files(&self) -> Vec<PathBuf> {
         let files = [&self.cert, &self.key, &self.trusted_ca, &self.crl];
         files.into_iter().flatten().cloned().collect()
     }
 }
 
-/// Reads all files of a port that shows a certificate.
+/// Loads all TLS files of a port that has a certificate.
 pub(crate) fn read(
     port: Port,
     settings: &TlsSettings,
@@ -44,7 +44,7 @@ pub(crate) fn read(
     })
 }
 
-/// A certificate and its key, each after the flag that names its file.
+/// Loads a certificate and its key. Each path is paired with its flag, for error messages.
 pub(super) fn identity(
     (cert_flag, cert): (&'static str, &Path),
     (key_flag, key): (&'static str, &Path),

@@ -1,4 +1,4 @@
-//! Where the bearer of a certificate may be.
+//! Checks a peer's source address against its certificate's SANs.
 
 use berth_tls::{SubjectAltNames, subject_alt_names};
 use hickory_resolver::TokioResolver;
@@ -9,13 +9,13 @@ use std::net::IpAddr;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// DNS names of a certificate that are looked up to find the address of its bearer; further ones do not count.
+/// Maximum DNS SANs resolved per certificate; further ones are ignored.
 const MAX_LOOKUPS: usize = 8;
-/// All lookups together take no longer; an address that is not found by then is not covered.
+/// Total timeout for the DNS lookups, after which the address is rejected.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Whether its bearer may be at this address: it names the address, or a DNS name with this address, or neither kind.
-/// This is etcd's rule for members. What a wildcard stands for are the names that the address has.
+/// etcd's peer check: the certificate must have a matching IP SAN, a DNS SAN that resolves to the address, or
+/// no such SANs at all. Wildcards are matched by reverse lookup.
 pub(crate) async fn covers_address(certificate: &CertificateDer<'_>, address: IpAddr) -> bool {
     let address = address.to_canonical();
     let Some(SubjectAltNames { dns, addresses }) = subject_alt_names(certificate) else {
@@ -49,7 +49,7 @@ pub(crate) async fn covers_address(certificate: &CertificateDer<'_>, address: Ip
     timeout(LOOKUP_TIMEOUT, found).await.unwrap_or(false)
 }
 
-/// The names of an address in `/etc/hosts` and in DNS.
+/// Reverse-resolves an address using `/etc/hosts` and DNS.
 async fn reverse_lookup(address: IpAddr) -> Vec<String> {
     let Ok(mut builder) = TokioResolver::builder_tokio() else {
         return Vec::new();

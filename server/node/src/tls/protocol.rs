@@ -1,4 +1,4 @@
-//! The versions of TLS and the cipher suites that a port speaks.
+//! TLS version and cipher suite selection.
 
 use crate::tls::TlsError;
 use rustls::crypto::CryptoProvider;
@@ -11,11 +11,11 @@ const SUITES_FLAG: &str = "--cipher-suites";
 const MIN_VERSION_FLAG: &str = "--tls-min-version";
 const MAX_VERSION_FLAG: &str = "--tls-max-version";
 
-/// Names that a list may have. As many as there are would be a list of everything, many times over.
+/// Maximum names in `--cipher-suites`, several times the number of known suites.
 const MAX_NAMES: usize = 128;
 
-/// Suites that etcd's flag knows and nobody should use any more: without forward secrecy, with RC4, 3DES or CBC. They are not
-/// spoken here, so that a list which holds them beside others works without them.
+/// Insecure suites that etcd accepts: no forward secrecy, or RC4, 3DES or CBC. They are ignored, so a list
+/// that also has supported suites still works.
 const INSECURE_SUITES: [&str; 16] = [
     "TLS_RSA_WITH_RC4_128_SHA",
     "TLS_RSA_WITH_3DES_EDE_CBC_SHA",
@@ -35,26 +35,26 @@ const INSECURE_SUITES: [&str; 16] = [
     "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA256",
 ];
 
-/// What is spoken; by default all that is safe.
+/// The enabled TLS versions and cipher suites. Defaults to all secure ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsProtocol {
-    /// Those that were named; empty: all.
+    /// The configured suites; empty means all.
     suites: Vec<CipherSuite>,
-    /// Those of them that are not spoken here.
+    /// Configured suites that are ignored as insecure.
     ignored_suites: Vec<String>,
     no_tls12: bool,
     no_tls13: bool,
 }
 
 impl TlsProtocol {
-    /// Reads the names of suites, as IANA and as etcd have them, and the least and the highest version, `TLS1.2` or `TLS1.3`;
-    /// an empty text is as none.
+    /// Parses cipher suite names (IANA or etcd spelling) and the minimum and maximum version, `TLS1.2` or
+    /// `TLS1.3`. An empty string means unset.
     ///
-    /// As in etcd, a list without suites of TLS 1.3 leaves that version as it is. One with nothing but suites of TLS 1.3
-    /// switches TLS 1.2 off.
+    /// As in etcd, a list with no TLS 1.3 suites does not affect TLS 1.3. A list with only TLS 1.3 suites
+    /// disables TLS 1.2.
     ///
     /// # Errors
-    /// A name or a version that is unknown, or when nothing of the list is left. Each names its flag.
+    /// A suite or version is unknown, or no listed suite is usable. The error names the flag.
     pub fn new(suites: &str, min: &str, max: &str) -> Result<TlsProtocol, TlsError> {
         let (min_is_13, max_is_12) = (
             version(MIN_VERSION_FLAG, min)? == Some(ProtocolVersion::TLSv1_3),
@@ -95,17 +95,17 @@ impl TlsProtocol {
         Ok(protocol)
     }
 
-    /// Whether everything is spoken that is safe.
+    /// Whether the default versions and suites are in use.
     pub(crate) fn is_default(&self) -> bool {
         *self == TlsProtocol::default()
     }
 
-    /// Suites that were named, and are not spoken.
+    /// Configured suites that are ignored as insecure.
     pub(crate) fn ignored_suites(&self) -> &[String] {
         &self.ignored_suites
     }
 
-    /// Refuses a list of which nothing has an effect.
+    /// Rejects a list with no usable suite.
     fn check(&self) -> Result<(), TlsError> {
         let is_listed = !self.suites.is_empty() || !self.ignored_suites.is_empty();
         let used = self.provider().cipher_suites;
@@ -123,7 +123,7 @@ impl TlsProtocol {
         }
     }
 
-    /// The library with the suites that are spoken.
+    /// A crypto provider restricted to the enabled suites.
     pub(super) fn provider(&self) -> CryptoProvider {
         let mut provider = berth_tls::provider();
         let is_tls13 = |suite: &SupportedCipherSuite| suite.tls13().is_some();
@@ -140,7 +140,7 @@ impl TlsProtocol {
         provider
     }
 
-    /// The versions for which there are suites.
+    /// The TLS versions that have at least one enabled suite.
     pub(super) fn versions(&self) -> Vec<&'static SupportedProtocolVersion> {
         let suites = self.provider().cipher_suites;
         let both = [&TLS13, &TLS12].into_iter();
@@ -148,7 +148,7 @@ impl TlsProtocol {
             .collect()
     }
 
-    /// Refuses a key that no suite goes with: every handshake would fail.
+    /// Rejects a key type that no enabled suite supports, since every handshake would fail.
     pub(super) fn check_key(&self, flag: &'static str, key: SignatureAlgorithm) -> Result<(), TlsError> {
         let suites = self.provider().cipher_suites;
         if suites
@@ -176,18 +176,18 @@ fn version(flag: &'static str, text: &str) -> Result<Option<ProtocolVersion>, Tl
     }
 }
 
-/// The suite of a name, if it is spoken here.
+/// Finds a supported cipher suite by name.
 fn find_suite(name: &str) -> Option<CipherSuite> {
     let suites = berth_tls::provider().cipher_suites;
     let mut all = suites.iter().map(SupportedCipherSuite::suite);
     all.find(|suite| {
         let own = iana(*suite);
-        // Go had these two without their hash at first.
+        // Go originally named the two ChaCha20 suites without the `_SHA256` suffix.
         own == name || own.ends_with("_CHACHA20_POLY1305_SHA256") && own.strip_suffix("_SHA256") == Some(name)
     })
 }
 
-/// The library puts the version into the names of those of TLS 1.3.
+/// The IANA name of a suite. rustls prefixes TLS 1.3 suites with `TLS13_` instead.
 fn iana(suite: CipherSuite) -> String {
     let own = suite.as_str().unwrap_or_default();
     match own.strip_prefix("TLS13_") {
@@ -201,7 +201,7 @@ mod tests {
     use super::{TlsProtocol, iana};
     use rustls::SignatureAlgorithm;
 
-    /// What is spoken, or why nothing is.
+    /// Describes the enabled versions and suites, or returns the error message.
     fn check(suites: &str, min: &str, max: &str) -> String {
         match TlsProtocol::new(suites, min, max) {
             Ok(protocol) => {
@@ -250,22 +250,22 @@ mod tests {
                 "nonsense",
                 "",
                 "",
-                "--cipher-suites: \"nonsense\" is no cipher suite",
+                "--cipher-suites: \"nonsense\" is not a known cipher suite",
             ),
             (
                 "ECDHE-RSA-AES128-GCM-SHA256",
                 "",
                 "",
-                "--cipher-suites: \"ECDHE-RSA-AES128-GCM-SHA256\" is no cipher suite",
+                "--cipher-suites: \"ECDHE-RSA-AES128-GCM-SHA256\" is not a known cipher suite",
             ),
             (
                 "TLS_RSA_WITH_RC4_128_SHA",
                 "",
                 "",
-                "--cipher-suites: none of them is spoken",
+                "--cipher-suites: none of them is supported",
             ),
-            (GCM, "TLS1.3", "", "--cipher-suites: none of them is spoken"),
-            (AES13, "", "TLS1.2", "--cipher-suites: none of them is spoken"),
+            (GCM, "TLS1.3", "", "--cipher-suites: none of them is supported"),
+            (AES13, "", "TLS1.2", "--cipher-suites: none of them is supported"),
             (
                 "",
                 "TLS1.1",
@@ -288,7 +288,7 @@ mod tests {
 
     #[test]
     fn key_type_requires_compatible_suite() {
-        let of = |suites, max| TlsProtocol::new(suites, "", max).expect("sound settings");
+        let of = |suites, max| TlsProtocol::new(suites, "", max).expect("valid settings");
         let rsa = "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256";
         for (protocol, works) in [
             (of(rsa, "TLS1.2"), false),

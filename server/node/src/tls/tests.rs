@@ -1,4 +1,4 @@
-//! Certificates that are read, mutilated ones, and names.
+//! Tests for certificate loading, malformed certificates and name matching.
 
 use super::{Port, Tls, TlsSettings, names};
 use crate::mutate::{Mutator, Naming, ROUNDS, rounds};
@@ -69,7 +69,10 @@ fn mutated_certificates_are_parsed_safely() {
         let bytes = CertificateDer::from(input.as_slice());
         let named = common_name(&bytes);
         assert!(named.is_none_or(|name| !name.is_empty() && name.len() <= 256));
-        assert!(!matches_host(&bytes, "b.example.com"), "no word makes that name");
+        assert!(
+            !matches_host(&bytes, "b.example.com"),
+            "the dictionary cannot produce that name"
+        );
     }
 }
 

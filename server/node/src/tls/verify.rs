@@ -1,4 +1,4 @@
-//! Who is let in, and whom is spoken to: certificates of the authorities, not revoked, for one of the allowed names.
+//! Certificate verification for both directions: signed by a trusted CA, not revoked, and issued for an allowed name.
 
 use crate::tls::TlsSettings;
 use crate::tls::material::Material;
@@ -12,16 +12,16 @@ use rustls::{
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use std::sync::Arc;
 
-/// The names of which a certificate must have one.
+/// An allowlist of common names and host names; a certificate must match one.
 #[derive(Clone, Debug, Default)]
 struct AllowedNames {
     common_names: Vec<String>,
     hosts: Vec<String>,
 }
 
-/// A certificate of an authority, but not of anybody who is let in.
+/// The certificate is signed by a trusted CA but is not on the allowlist.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("the certificate is for none of the names that are let in (common name {:?})", common_name.as_deref().unwrap_or_default())]
+#[error("the certificate is for none of the allowed names (common name {:?})", common_name.as_deref().unwrap_or_default())]
 pub(crate) struct NameNotAllowed {
     common_name: Option<Arc<str>>,
 }
@@ -50,14 +50,14 @@ impl AllowedNames {
     }
 }
 
-/// Looks at those who call.
+/// Verifies client certificates on inbound connections.
 #[derive(Debug)]
 struct ClientVerifier {
     inner: CaClientVerifier,
     allowed: AllowedNames,
 }
 
-/// What looks at those who call a port; `None` where nobody is asked for a certificate.
+/// A port's client certificate verifier; `None` if client certificates are not required.
 pub(crate) fn client_verifier(
     settings: &TlsSettings,
     material: &Material,
@@ -111,16 +111,16 @@ impl ClientCertVerifier for ClientVerifier {
     }
 }
 
-/// Looks at those who are called.
+/// Verifies server certificates on outbound peer connections.
 #[derive(Debug)]
 struct ServerVerifier {
     inner: CaServerVerifier,
     allowed: AllowedNames,
 }
 
-/// What looks at the members that are called; `None` without authorities and without certificates of their own making.
+/// The verifier for dialed peers; `None` with neither a trusted CA nor self-signed certificates.
 ///
-/// Members that make their own certificates hide what they say from others, and do not know each other by it.
+/// Self-signed certificates provide encryption but no authentication.
 pub(crate) fn server_verifier(
     settings: &TlsSettings,
     material: &Material,

@@ -1,7 +1,8 @@
-//! Who may do what: the check of a request against users and roles, as they were last published.
+//! v2 authentication and authorization, against the last published users and roles.
 //!
-//! As in etcd, keys, users, roles and the change of members are guarded; machines, statistics, version, health and metrics
-//! are open. The lock and leader modules go by the rights on the keys in which they keep their queues.
+//! As in etcd, keys, users, roles and membership changes are protected; machines, statistics, version, health
+//! and metrics are public. The lock and leader modules use the permissions of the keys that hold their
+//! queues.
 
 pub(crate) mod api;
 mod basic;
@@ -22,12 +23,12 @@ use std::sync::Arc;
 
 pub(crate) use passwords::{MAX_PASSWORD_BYTES, Passwords};
 
-/// The common name of the certificate that a client proved to own; an extension of its requests. It is the name of a user
-/// if there are no other credentials.
+/// Request extension with the verified client certificate's common name, used as the user name if there are
+/// no other credentials.
 #[derive(Clone, Debug)]
 pub(crate) struct CertificateName(pub(crate) Arc<str>);
 
-/// What a request shows of who sends it.
+/// The credentials presented by a request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RequestCredentials<'a> {
     headers: &'a HeaderMap,
@@ -49,12 +50,12 @@ impl<'a> RequestCredentials<'a> {
     }
 }
 
-/// Who sends a request.
+/// The authenticated identity of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Principal {
-    /// Somebody without credentials.
+    /// A client without credentials.
     Guest,
-    /// Someone who has proved it.
+    /// An authenticated user.
     User(Arc<User>),
 }
 
@@ -67,26 +68,26 @@ impl Principal {
     }
 }
 
-/// What a request asks for, and may.
+/// A keys request that has passed authorization.
 #[derive(Debug)]
 pub(crate) struct AuthorizedRequest {
     pub(crate) request: KeysRequest,
-    /// Looks after a watch for as long as it is open.
+    /// For a watch, rechecks permissions while it stays open.
     pub(crate) guard: Option<Box<WatchGuard>>,
 }
 
-/// Ends a watch when its client may not see its events any more.
+/// Closes a watch when its client loses read permission.
 #[derive(Debug)]
 pub(crate) struct WatchGuard {
     principal: Principal,
     path: Box<[u8]>,
     recursive: bool,
-    /// The state of users and roles that permitted it last.
+    /// The auth state version at the last check.
     auth_version: u64,
 }
 
 impl WatchGuard {
-    /// Whether the client may still see events: its roles suffice, and its password is the one that it showed.
+    /// Whether the client may still receive events: its roles allow it, and its password has not changed.
     pub(crate) fn permits(&mut self, shared: &Shared) -> bool {
         let published = shared.published.load();
         let auth = published.view.auth();
@@ -108,7 +109,7 @@ impl WatchGuard {
     }
 }
 
-/// Lets a request to a key pass, whose path is as it was asked for. Who shows a password may have to wait for it to be checked.
+/// Authorizes a keys request for `path` as requested. May wait for password verification.
 pub(crate) async fn authorize(
     app: &App,
     credentials: RequestCredentials<'_>,
@@ -123,7 +124,7 @@ pub(crate) async fn authorize(
     check_permission(published.view.auth(), principal, path, request)
 }
 
-/// Whether a host of the cluster asks.
+/// Whether the request carries a valid host key.
 fn is_host(app: &App, credentials: RequestCredentials<'_>) -> bool {
     let key = app.hosts_key.as_ref();
     let is_host = key.is_some_and(|key| key.authenticates(credentials.headers));
@@ -133,10 +134,10 @@ fn is_host(app: &App, credentials: RequestCredentials<'_>) -> bool {
     is_host
 }
 
-/// Checks the credentials before a long body is read, so that it gets its sender's share of the memory.
+/// Authenticates before a large body is read, so that the upload gets the right memory allowance.
 pub(crate) async fn classify(app: &App, credentials: RequestCredentials<'_>) {
     if !is_host(app, credentials) {
-        // Wrong ones are refused after the body.
+        // Invalid credentials are rejected after the body is read.
         drop(principal(app, credentials).await);
     }
 }
@@ -148,7 +149,7 @@ fn check_reserved_keys(app: &App, path: &[u8], request: &KeysRequest) -> Result<
         .map_or(Ok(()), |_| hosts_key::check(path, access, recursive))
 }
 
-/// The same for a request without a password, at once.
+/// Synchronously authorizes a request that has no password.
 pub(crate) fn authorize_without_password(
     app: &App,
     cert_name: Option<&str>,
@@ -166,7 +167,7 @@ pub(crate) fn authorize_without_password(
     check_permission(auth, principal, path, request)
 }
 
-/// Lets a request to several keys pass: the path of each, how it is used, and whether all below it is too.
+/// Authorizes access to several keys, each given as (path, access, recursive).
 pub(crate) async fn authorize_all(
     app: &App,
     credentials: RequestCredentials<'_>,
@@ -191,7 +192,7 @@ pub(crate) async fn authorize_all(
     Ok(())
 }
 
-/// Lets a request to a lock pass, which means the key of its queue.
+/// Authorizes a lock request against the key of its queue.
 pub(crate) async fn authorize_lock(
     app: &App,
     credentials: RequestCredentials<'_>,
@@ -206,7 +207,7 @@ pub(crate) async fn authorize_lock(
     authorize_all(app, credentials, &[(queue, access, false)]).await
 }
 
-/// Lets only those pass who have the role of root, while credentials count.
+/// Requires the root role if auth is enabled.
 pub(crate) async fn require_root(app: &App, credentials: RequestCredentials<'_>) -> Result<(), KeysError> {
     if is_host(app, credentials) {
         return Ok(());
@@ -219,7 +220,7 @@ pub(crate) async fn require_root(app: &App, credentials: RequestCredentials<'_>)
     }
 }
 
-/// The user whose name and password the headers show; none while credentials do not count.
+/// Authenticates a user by Basic auth; `None` without credentials or if auth is disabled.
 pub(crate) async fn by_password(app: &App, headers: &HeaderMap) -> Result<Option<Arc<User>>, KeysError> {
     let credentials = RequestCredentials {
         headers,
@@ -232,8 +233,8 @@ pub(crate) async fn by_password(app: &App, headers: &HeaderMap) -> Result<Option
     })
 }
 
-/// Whether only root may send a request to this path, beside those to users and roles: what changes the members, and what
-/// is Berth's own, such as a backup of everything.
+/// Whether the path requires root: membership changes and `/berth/` endpoints such as backups. The user and
+/// role endpoints check for themselves.
 pub(crate) fn is_root_only(method: &Method, path: &[u8]) -> bool {
     let members = path
         .strip_prefix(b"/v2/members")
@@ -242,7 +243,7 @@ pub(crate) fn is_root_only(method: &Method, path: &[u8]) -> bool {
     members && changes || path.starts_with(b"/berth/")
 }
 
-/// How a request uses its path, and whether all below it, too.
+/// The access that a request needs, and whether it is recursive.
 fn required_access(request: &KeysRequest) -> (Access, bool) {
     match request {
         KeysRequest::Get { recursive, .. } | KeysRequest::Watch { recursive, .. } => {
@@ -277,8 +278,8 @@ fn check_permission(
     Ok(AuthorizedRequest { request, guard })
 }
 
-/// Finds out who sends a request, and the state by which that is judged. While credentials do not count, everybody is a
-/// guest. The check of a password may have to wait: what counts is the state behind it.
+/// Authenticates a request and returns the state to authorize against, reloaded after the slow password
+/// check. If auth is disabled, every client is a guest.
 async fn principal(
     app: &App,
     credentials: RequestCredentials<'_>,
@@ -319,7 +320,7 @@ fn find_user<'a>(auth: &'a Auth, name: &[u8]) -> Option<&'a Arc<User>> {
     auth.user(str::from_utf8(name).ok()?)
 }
 
-/// As in etcd 3.4, a certificate whose name is no user's is as good as none.
+/// As in etcd 3.4, a certificate that matches no user is treated as no credentials.
 fn by_certificate(auth: &Auth, cert_name: Option<&str>) -> Principal {
     let user = cert_name.and_then(|name| auth.user(name));
     user.map_or(Principal::Guest, |user| Principal::User(Arc::clone(user)))

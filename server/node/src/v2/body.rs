@@ -1,4 +1,4 @@
-//! The bodies of answers, and how the bodies of requests are read.
+//! Response bodies, and reading of request bodies.
 
 use crate::budget::{Account, SMALL_REQUEST_BYTES, Upload};
 use crate::v2::watch::WatchBody;
@@ -9,29 +9,29 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-/// The largest form; etcd's default limit of a request. A larger one is 413.
+/// Form size limit, matching etcd's default request limit. Larger forms get a 413.
 pub(crate) const MAX_FORM_BYTES: usize = 3 << 19;
 
-/// What is read and thrown away of a form that is too large, after the answer: most clients read that only when they have sent all,
-/// and never if the connection has ended meanwhile. The pace that a connection has to keep bounds the time.
+/// How much of an oversized body to drain after responding. Most clients read the response only after sending
+/// everything, and miss it if the connection closes first. The connection's timeouts limit the duration.
 const MAX_DISCARDED_BYTES: u64 = 4 << 30;
 
-/// What is read of a body that means nothing to the request.
+/// How much of an unused request body to drain.
 const MAX_IGNORED_BYTES: u64 = 256 << 10;
 
-/// The body of an answer.
+/// A response body.
 #[derive(Debug)]
 pub(crate) enum Body {
-    /// All there is.
+    /// A complete in-memory body.
     Full(Bytes),
-    /// Events as they come.
+    /// A stream of watch events.
     Watch(WatchBody),
-    /// From the router.
+    /// A body produced by an axum handler.
     Routed(axum::body::Body),
 }
 
 impl Body {
-    /// About how many readers the last event had; one for everything else.
+    /// The approximate number of watchers of the last event; 1 for other bodies.
     pub(crate) fn receivers(&self) -> u32 {
         match self {
             Body::Watch(watch) => watch.receivers(),
@@ -73,20 +73,20 @@ impl http_body::Body for Body {
     }
 }
 
-/// Why a form was not read.
+/// Why a request body could not be read.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum FormError {
     /// Larger than the limit.
     TooLarge,
-    /// It ended too early.
+    /// The body ended prematurely.
     Truncated,
-    /// It came too slowly.
+    /// The body arrived too slowly.
     Stalled,
-    /// There was no memory for it in time.
+    /// Timed out waiting for memory.
     Overloaded,
 }
 
-/// Whether a body may have to wait for memory, so that it matters who sends it.
+/// Whether a body may be large enough to wait for memory, in which case the sender's class matters.
 pub(crate) fn may_be_large(incoming: &Incoming) -> bool {
     incoming
         .size_hint()
@@ -94,7 +94,7 @@ pub(crate) fn may_be_large(incoming: &Incoming) -> bool {
         .is_none_or(|bytes| bytes > SMALL_REQUEST_BYTES as u64)
 }
 
-/// Reads a body of at most `most` bytes, and returns it with its charge. One that comes in one piece is not copied.
+/// Reads a body of at most `limit` bytes and returns it with its memory charge. A single-chunk body is not copied.
 pub(crate) async fn read(
     mut incoming: Incoming,
     expects_continue: bool,
@@ -103,7 +103,7 @@ pub(crate) async fn read(
 ) -> Result<(Bytes, Upload), FormError> {
     let announced = incoming.size_hint().upper();
     if announced.is_some_and(|bytes| bytes > limit as u64) {
-        // A sender that waits for leave to send needs no body taken off its hands.
+        // With `Expect: 100-continue`, the client has not sent a body to drain.
         if !expects_continue {
             drain_in_background(incoming);
         }
@@ -141,13 +141,13 @@ pub(crate) async fn read(
     Ok((if all.is_empty() { first } else { all.freeze() }, upload))
 }
 
-/// Reads the rest of a body while its sender gets the answer.
+/// Drains the rest of a body in the background while the response is sent.
 fn drain_in_background(mut incoming: Incoming) {
     tokio::spawn(async move { discard(&mut incoming, MAX_DISCARDED_BYTES).await });
 }
 
-/// Reads a body that means nothing, so that the connection can go on after the answer. One that is longer than
-/// [`MAX_IGNORED_BYTES`] ends the connection instead.
+/// Drains an unused body so that the connection can be reused. Beyond [`MAX_IGNORED_BYTES`], the connection
+/// is closed instead.
 pub(crate) async fn ignore(mut incoming: Incoming, expects_continue: bool) {
     if !expects_continue {
         discard(&mut incoming, MAX_IGNORED_BYTES).await;
@@ -164,7 +164,7 @@ async fn discard(incoming: &mut Incoming, limit: u64) {
     }
 }
 
-/// The next data; trailers are passed over.
+/// The next data frame, skipping trailers.
 async fn next(incoming: &mut Incoming) -> Result<Option<Bytes>, FormError> {
     loop {
         let frame = std::future::poll_fn(|context| Pin::new(&mut *incoming).poll_frame(context)).await;

@@ -1,4 +1,4 @@
-//! The only place that chooses status codes of refusals.
+//! Maps all v2 API errors to HTTP responses.
 
 use crate::handle::AdmissionError;
 use crate::json;
@@ -16,24 +16,24 @@ use http::{HeaderValue, Method, Request, StatusCode, Version, header};
 const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
-/// What clients of a member hear that was restored from a backup while the others went on.
+/// The error returned by a member that was restored from a backup while its peers kept running.
 const STALE_DATA_MESSAGE: &str = "this member has old data, as after a restore of a backup: ask another one; its log and \
-                        cluster-health say how it is mended";
+                        cluster-health say how to repair it";
 
-/// Why a request to `/v2/keys` has no result.
+/// A failed `/v2/keys` request.
 #[derive(Debug)]
 pub(crate) enum KeysError {
-    /// The keyspace or a parameter check refused: no effect.
+    /// Rejected by the store or by parameter validation; no effect.
     Store(StoreError),
-    /// The replica has no result.
+    /// The replica failed the request.
     Reply(ReplyError),
-    /// Turned away before the replica saw it: no effect.
+    /// Rejected before reaching the replica; no effect.
     Rejected(AdmissionError),
     /// The form could not be read: no effect.
     Form(FormError),
-    /// A listing is above the limit of one response.
+    /// A directory listing exceeds the response size limit.
     ResponseTooLarge,
-    /// There are as many watches as there may be.
+    /// The watch limit is reached.
     TooManyWatches,
 }
 
@@ -56,7 +56,7 @@ impl From<AdmissionError> for KeysError {
 }
 
 impl KeysError {
-    /// The status and the document.
+    /// The HTTP status and the error body.
     fn parts(self) -> (StatusCode, StoreError) {
         let internal = |cause: &str| StoreError::new(code::RAFT_INTERNAL, cause, 0);
         let form = |cause: &str| StoreError::new(code::INVALID_FORM, cause, 0);
@@ -71,7 +71,7 @@ impl KeysError {
             KeysError::Rejected(AdmissionError::DiskFull) => (
                 unavailable,
                 internal(&explained(
-                    "the disk is full: writes are refused until there is room".to_owned(),
+                    "the disk is full: writes are refused until space is freed".to_owned(),
                 )),
             ),
             KeysError::Rejected(AdmissionError::StaleData) => (unavailable, internal(STALE_DATA_MESSAGE)),
@@ -83,9 +83,10 @@ impl KeysError {
                 unavailable,
                 internal("the response would not fit into the memory: read smaller directories"),
             ),
-            KeysError::Form(FormError::Stalled) => {
-                (StatusCode::REQUEST_TIMEOUT, form("the body came too slowly"))
-            }
+            KeysError::Form(FormError::Stalled) => (
+                StatusCode::REQUEST_TIMEOUT,
+                form("timed out reading the request body"),
+            ),
             KeysError::Rejected(AdmissionError::Overloaded) | KeysError::Form(FormError::Overloaded) => {
                 (unavailable, internal("etcdserver: too many requests"))
             }
@@ -101,7 +102,7 @@ impl KeysError {
         }
     }
 
-    /// The answer. Errors carry the index of their document and no Raft headers.
+    /// Builds the error response. `X-Etcd-Index` matches the body's index, and there are no Raft headers.
     pub(crate) fn into_api_response(self, cluster_id: &HeaderValue) -> ApiResponse {
         let (status, error) = self.parts();
         let mut response = ApiResponse::new(Body::Full(keys_render::error(&error).into()));
@@ -117,7 +118,7 @@ impl KeysError {
     }
 }
 
-/// The status of an error of the keys API; any code without one of its own is 400.
+/// The HTTP status for a v2 error code; defaults to 400.
 fn status_of(number: u16) -> StatusCode {
     match number {
         code::KEY_NOT_FOUND => StatusCode::NOT_FOUND,
@@ -133,7 +134,7 @@ fn status_of(number: u16) -> StatusCode {
     }
 }
 
-/// 500 if nobody can know whether it was done, another status if it certainly was not.
+/// Returns 500 if the write's outcome is unknown, and another status if it definitely had no effect.
 fn reply_error_status(error: &ReplyError) -> StatusCode {
     match error {
         ReplyError::Store(refused) => status_of(refused.code),
@@ -145,7 +146,7 @@ fn reply_error_status(error: &ReplyError) -> StatusCode {
     }
 }
 
-/// A short answer in plain text.
+/// A short plain-text response.
 pub(crate) fn plain(status: StatusCode, text: &'static str) -> ApiResponse {
     let mut response = ApiResponse::new(Body::Full(Bytes::from_static(text.as_bytes())));
     *response.status_mut() = status;
@@ -155,7 +156,7 @@ pub(crate) fn plain(status: StatusCode, text: &'static str) -> ApiResponse {
     response
 }
 
-/// A method that the route does not have.
+/// A 405 response.
 pub(crate) fn method_not_allowed(allow: &'static str) -> ApiResponse {
     let mut response = plain(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
     let headers = response.headers_mut();
@@ -169,12 +170,12 @@ pub(crate) fn method_not_allowed(allow: &'static str) -> ApiResponse {
     response
 }
 
-/// A path with a percent sign that means nothing.
+/// A 400 response for an invalid percent escape in the path.
 pub(crate) fn malformed_path() -> ApiResponse {
     malformed("400 Bad Request")
 }
 
-/// What is wrong with the hosts that a request names: HTTP/1.1 wants exactly one.
+/// A 400 response if the `Host` header is repeated, or missing in HTTP/1.1.
 pub(crate) fn malformed_host<B>(request: &Request<B>) -> Option<ApiResponse> {
     let mut hosts = request.headers().get_all(header::HOST).iter();
     match (hosts.next(), hosts.next()) {
@@ -186,7 +187,7 @@ pub(crate) fn malformed_host<B>(request: &Request<B>) -> Option<ApiResponse> {
     }
 }
 
-/// Who sends this may send anything next: the connection ends.
+/// A 400 response that closes the connection, since further input cannot be trusted.
 fn malformed(text: &'static str) -> ApiResponse {
     let mut response = plain(StatusCode::BAD_REQUEST, text);
     let close = HeaderValue::from_static("close");
@@ -194,7 +195,7 @@ fn malformed(text: &'static str) -> ApiResponse {
     response
 }
 
-/// A path that is not in its clean form: the client is sent to that, and nothing is done.
+/// A 301 redirect to the canonical path.
 pub(crate) fn redirect(path: &str, query: Option<&str>, method: &Method) -> ApiResponse {
     let location = match query {
         Some(query) if !query.is_empty() => format!("{path}?{query}"),
@@ -213,14 +214,14 @@ pub(crate) fn redirect(path: &str, query: Option<&str>, method: &Method) -> ApiR
         let html = HeaderValue::from_static("text/html; charset=utf-8");
         response.headers_mut().insert(header::CONTENT_TYPE, html);
     }
-    // What came in as a target is a valid value, and so is its encoded form.
+    // A valid request target, encoded or not, is always a valid header value.
     if let Ok(location) = HeaderValue::try_from(location) {
         response.headers_mut().insert(header::LOCATION, location);
     }
     response
 }
 
-/// A route that does not exist.
+/// The 404 fallback handler.
 pub(crate) async fn page_not_found() -> Response {
     not_found()
 }
@@ -236,24 +237,23 @@ fn not_found() -> Response {
     (StatusCode::NOT_FOUND, nosniff, "404 page not found\n").into_response()
 }
 
-/// Why a route other than `/v2/keys` refuses.
+/// An error from a route other than `/v2/keys`.
 #[derive(Debug)]
 pub(crate) enum RouteError {
-    /// The route does not have the method; these it has.
+    /// Method not allowed; holds the `Allow` header value.
     Method(&'static str),
-    /// There is no such thing.
     NotFound,
-    /// Nobody leads at the moment.
+    /// There is currently no leader.
     DuringElection,
-    /// This member does not lead.
+    /// This member is not the leader.
     NotLeader,
-    /// The document has another type than JSON.
+    /// The `Content-Type` is not JSON.
     ContentType(String),
-    /// The document cannot be read, or means nothing.
+    /// The request body is malformed or invalid.
     InvalidBody(String),
     /// There is no such member.
     NoMember(String),
-    /// The member has left for ever.
+    /// The member was permanently removed.
     MemberRemoved(String),
     /// Another member has the URL.
     PeerUrlExists,
@@ -261,25 +261,25 @@ pub(crate) enum RouteError {
     MemberExists,
     /// The change is not possible, for this reason.
     Conflict(String),
-    /// It cannot be done, or nobody knows whether it was.
+    /// The operation failed, or its outcome is unknown.
     Internal,
     /// The member is not healthy.
     Unhealthy,
-    /// What was asked for cannot be had now, for this reason.
+    /// Temporarily unavailable, with the reason.
     Unavailable(&'static str),
-    /// The parameters of the request mean nothing.
+    /// The request parameters are invalid.
     InvalidParameters(&'static str),
-    /// The document of a user or a role, or its path, makes no sense; this is why.
+    /// A user or role request has an invalid body or path, with the reason.
     InvalidAuthRequest(&'static str),
-    /// The document is larger than any that makes sense.
+    /// The request body exceeds the size limit.
     BodyTooLarge,
-    /// The credentials do not suffice, a change of users and roles is refused, or there is no result.
+    /// Insufficient credentials, a rejected user or role change, or a failed proposal.
     Failed(KeysError),
-    /// There is no such level of the log.
+    /// Unknown log level.
     LogLevel(String),
-    /// The request is no JSON document with a level.
+    /// The log level request is not valid JSON.
     InvalidLogLevelBody,
-    /// The log cannot be changed from here.
+    /// The log level cannot be changed at runtime.
     LogLevelFixed,
 }
 
@@ -315,14 +315,14 @@ impl IntoResponse for RouteError {
             RouteError::InvalidAuthRequest(reason) => (StatusCode::BAD_REQUEST, reason),
             RouteError::BodyTooLarge => (
                 StatusCode::PAYLOAD_TOO_LARGE,
-                "the document is too large, or was cut",
+                "the request body is too large or truncated",
             ),
             RouteError::InvalidLogLevelBody => (StatusCode::BAD_REQUEST, "Invalid json body"),
             RouteError::Unavailable(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason),
             RouteError::InvalidParameters(reason) => (StatusCode::BAD_REQUEST, reason),
             RouteError::LogLevelFixed => (
                 StatusCode::NOT_IMPLEMENTED,
-                "the level of the log cannot be changed while it runs",
+                "the log level cannot be changed at runtime",
             ),
             RouteError::NotFound => (StatusCode::NOT_FOUND, "Not found"),
             RouteError::DuringElection => (StatusCode::SERVICE_UNAVAILABLE, "During election"),
@@ -355,22 +355,22 @@ fn message_response(status: StatusCode, message: &str) -> Response {
     (status, [(header::CONTENT_TYPE, JSON)], body).into_response()
 }
 
-/// Why the lock or the leader module refuses.
+/// An error from the lock or leader module.
 #[derive(Debug)]
 pub(crate) enum LockError {
-    /// The method is not one of the route's.
+    /// The method is not allowed.
     Route(RouteError),
-    /// The route needs a name.
+    /// The path has no lock name.
     NoRoute,
     /// A parameter is missing or wrong: no effect.
     Parameter(StoreError),
-    /// The credentials do not suffice, or could not be checked: no effect.
+    /// The credentials are insufficient or could not be checked; no effect.
     NotPermitted(KeysError),
-    /// The form is too large, or was cut: no effect.
+    /// The form is too large or truncated; no effect.
     Unreadable,
-    /// The lock was not free in time; the place in its queue is gone.
+    /// Timed out waiting for the lock; the queue entry was removed.
     TimedOut,
-    /// As for keys.
+    /// The underlying key operation failed.
     Failed(KeysError),
 }
 
@@ -387,7 +387,7 @@ impl<E: Into<KeysError>> From<E> for LockError {
 }
 
 impl IntoResponse for LockError {
-    /// Parameters are refused with a document, all else with a line of text; both are called text.
+    /// Parameter and auth errors have a JSON body, and others a line of text. Both are sent as `text/plain`.
     fn into_response(self) -> Response {
         let text = [(header::CONTENT_TYPE, TEXT)];
         match self {
@@ -404,7 +404,7 @@ impl IntoResponse for LockError {
             LockError::Unreadable => {
                 let close = [(header::CONNECTION, HeaderValue::from_static("close"))];
                 let status = StatusCode::PAYLOAD_TOO_LARGE;
-                (status, text, close, "the form is too large, or was cut\n").into_response()
+                (status, text, close, "the form is too large or truncated\n").into_response()
             }
             LockError::TimedOut => {
                 let status = StatusCode::INTERNAL_SERVER_ERROR;
@@ -412,7 +412,7 @@ impl IntoResponse for LockError {
             }
             LockError::Failed(failure) => {
                 let (status, error) = failure.parts();
-                // What the keyspace refuses is an error of the module, which has only 500 for those.
+                // The lock module reports store errors as 500.
                 let status = if status.is_client_error() {
                     StatusCode::INTERNAL_SERVER_ERROR
                 } else {
@@ -424,7 +424,7 @@ impl IntoResponse for LockError {
     }
 }
 
-/// Lets only these methods pass.
+/// Fails with 405 unless the method is in the comma-separated list.
 pub(crate) fn allow(method: &Method, allow: &'static str) -> Result<(), RouteError> {
     if allow.split(',').any(|allowed| allowed == method.as_str()) {
         Ok(())

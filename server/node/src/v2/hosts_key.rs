@@ -1,5 +1,5 @@
-//! The keys below `/_berth/cluster`, which hosts that run containers together share. No program that reaches the keys API by chance may
-//! change who belongs to them, so that these keys are for requests with the hosts' own key only.
+//! Protects `/_berth/cluster`, the container hosts' shared state. Access requires the host key, so that
+//! ordinary keys API clients cannot change which hosts belong to the cluster.
 
 use crate::config::HostsKeys;
 use crate::v2::error::KeysError;
@@ -9,22 +9,23 @@ use http::HeaderMap;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
 
-/// The header that shows it.
+/// The header that carries the host key.
 pub(crate) const HEADER: &str = "berth-hosts-key";
 
-/// The directory.
+/// The reserved directory.
 const CLUSTER_DIR: &[u8] = b"/_berth/cluster";
 
 #[derive(Debug)]
 pub(crate) struct HostsKey(pub(crate) watch::Receiver<HostsKeys>);
 
 impl HostsKey {
-    /// One that no request can show, for a store that has left its cluster and may still have those records in its history.
+    /// A key that matches no request, for a store that has left its cluster but may still have the cluster's
+    /// records in its history.
     pub(crate) fn none() -> HostsKey {
         HostsKey(watch::channel(HostsKeys::default()).1)
     }
 
-    /// Whether a request comes from a host. The time that it takes to compare digests tells nothing about the key.
+    /// Whether a request carries a valid host key. Digests are compared so that timing does not leak the key.
     pub(crate) fn authenticates(&self, headers: &HeaderMap) -> bool {
         let presented = headers.get(HEADER).map(Sha256::digest);
         presented.is_some_and(|presented| {
@@ -37,14 +38,14 @@ impl HostsKey {
     }
 }
 
-/// Refuses others what touches the directory.
+/// Rejects non-host access that touches the reserved directory.
 pub(crate) fn check(path: &[u8], access: Access, recursive: bool) -> Result<(), KeysError> {
     let is_below = |path: &[u8], directory: &[u8]| {
         path.strip_prefix(directory)
             .is_some_and(|rest| rest.is_empty() || rest.starts_with(b"/"))
     };
     let path = path.trim_ascii_end().strip_suffix(b"/").unwrap_or(path);
-    // What is hidden is not shown from further above, and the root cannot be changed.
+    // The root is exempt: its listings omit hidden keys, and it cannot be modified.
     let covers_reserved =
         !path.is_empty() && is_below(CLUSTER_DIR, path) && (recursive || access == Access::Write);
     if is_below(path, CLUSTER_DIR) || covers_reserved {

@@ -1,4 +1,4 @@
-//! `/v2/keys`: parse, ask, render.
+//! The `/v2/keys` handler: parses, executes and renders requests.
 
 use crate::budget::{Account, ConnectionClass, Permit, Reservation, Upload};
 use crate::handle::{AdmissionError, Handle};
@@ -26,15 +26,15 @@ pub(crate) const X_ETCD_INDEX: HeaderName = HeaderName::from_static("x-etcd-inde
 const X_RAFT_INDEX: HeaderName = HeaderName::from_static("x-raft-index");
 const X_RAFT_TERM: HeaderName = HeaderName::from_static("x-raft-term");
 
-/// Nodes of a listing that is read at once, which takes less than a millisecond; a longer one is read beside.
+/// Listings up to this many nodes are rendered inline, in under a millisecond. Larger ones run on the blocking pool.
 const MAX_INLINE_LISTING_NODES: usize = 256;
 
-/// Long listings that are made at a time. Each may take as much memory as all keys, and the time of a processor.
+/// Maximum concurrent large listings. Each may use a full CPU and as much memory as the whole keyspace.
 pub(crate) const MAX_LONG_LISTINGS: usize = 1;
 
 const ALLOW: &str = "HEAD,GET,PUT,POST,DELETE";
 
-/// Answers a request to a key, which is the decoded path after `/v2/keys`.
+/// Handles a keys request. `key` is the decoded path after `/v2/keys`.
 pub(crate) async fn respond(
     app: &App,
     state: &Arc<ConnectionState>,
@@ -52,7 +52,7 @@ pub(crate) async fn respond(
     }
 }
 
-/// An answer that is no refusal.
+/// A successful keys response.
 pub(crate) struct Success {
     pub(crate) status: StatusCode,
     /// The store's index.
@@ -91,7 +91,7 @@ async fn try_respond(
     success
 }
 
-/// Reads a form or a document.
+/// Reads a form or JSON request body.
 pub(crate) async fn read_body(
     app: &App,
     state: &ConnectionState,
@@ -107,7 +107,7 @@ pub(crate) async fn read_body(
         .map_err(KeysError::Form)
 }
 
-/// Does what a request asks for.
+/// Executes an authorized request.
 pub(crate) async fn execute(
     app: &App,
     state: &Arc<ConnectionState>,
@@ -140,7 +140,7 @@ pub(crate) async fn execute(
     }
 }
 
-/// Whether the body counts: that of a PUT or POST, if it says that it is a form.
+/// Whether the body is parsed as a form: only for PUT or POST with a form `Content-Type`.
 pub(crate) fn has_form(method: &Method, content_type: Option<&[u8]>) -> Result<bool, KeysError> {
     if *method != Method::PUT && *method != Method::POST {
         return Ok(false);
@@ -171,7 +171,8 @@ async fn get(
     Ok(read?)
 }
 
-/// Reads a node. While its response waits for memory it holds nothing, and afterwards it is read again.
+/// Reads a node. If the response must wait for memory, no state is pinned meanwhile, and the node is read
+/// again afterwards.
 async fn read(
     app: &App,
     account: &Arc<Account>,
@@ -199,7 +200,7 @@ async fn read(
             Err(error) => return Ok(Err(error)),
             Ok(Rendered::Done(success)) => return Ok(Ok(success)),
             Ok(Rendered::TooLarge) => return Err(KeysError::ResponseTooLarge),
-            // It may grow meanwhile.
+            // Add headroom, since the node may grow during the wait.
             Ok(Rendered::NeedsMemory(bytes)) => bytes + bytes / 8,
         };
         memory = ResponseMemory {
@@ -209,7 +210,7 @@ async fn read(
     }
 }
 
-/// The memory for the response to a get.
+/// The memory reservation for a get response.
 struct ResponseMemory {
     account: Arc<Account>,
     reserved: Option<(usize, Reservation)>,
@@ -244,21 +245,21 @@ impl ResponseMemory {
     }
 }
 
-/// Reads and renders a listing beside the thread that serves all clients. The state as published stands still meanwhile.
+/// Reads and renders a large listing on the blocking pool, from an immutable published view.
 async fn long_listing(
     app: &App,
     mut memory: ResponseMemory,
     key: Key,
     recursive: bool,
 ) -> Result<Result<Rendered, StoreError>, KeysError> {
-    // It is never closed.
+    // The semaphore is never closed.
     let permit = Arc::clone(&app.long_listings).acquire_owned().await;
     let handle = app.handle.clone();
     let read = spawn_blocking(move || {
         let (_permit, published) = (permit, handle.published());
         Ok(memory.render(&handle, &published, &published.view.get(&key, recursive)?))
     });
-    // Only a runtime that ends gives up such work.
+    // The task is cancelled only on runtime shutdown.
     read.await.map_err(|_| AdmissionError::Stopped.into())
 }
 
@@ -269,7 +270,7 @@ async fn write(app: &App, account: &Arc<Account>, kind: Kind, brief: bool) -> Re
         .await?;
     let applied = reply.outcome?;
     let times = app.handle.shared.published.load().times;
-    // A write of a client makes one event.
+    // A client write produces exactly one event.
     let Some(event) = applied.event() else {
         return Err(request_error(code::RAFT_INTERNAL, "no event").into());
     };
@@ -295,7 +296,7 @@ async fn write(app: &App, account: &Arc<Account>, kind: Kind, brief: bool) -> Re
 }
 
 impl Success {
-    /// The answer, with the headers of a success.
+    /// Builds the HTTP response with etcd's cluster, index and Raft headers.
     pub(crate) fn into_api_response(self, app: &App) -> ApiResponse {
         let mut response = ApiResponse::new(self.body);
         *response.status_mut() = self.status;

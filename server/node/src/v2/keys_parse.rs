@@ -1,4 +1,4 @@
-//! From a request to what it asks of the keyspace. Parameters are checked for every method, in etcd's order.
+//! Parses keys requests. All parameters are validated for every method, in the same order as etcd.
 
 use crate::http::form::{self, Form};
 use berth_store::{Condition, Key, KeyError, Kind, MAX_TTL_SECONDS, Put, StoreError, code};
@@ -6,15 +6,15 @@ use http::Method;
 use std::borrow::Cow;
 use std::num::NonZeroU64;
 
-/// The length of the name that a POST makes.
+/// Length of the in-order key name that a POST creates.
 const IN_ORDER_NAME_LEN: usize = 20;
 
-/// What a request asks for.
+/// A parsed keys request.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum KeysRequest {
-    /// A node, also for HEAD.
+    /// Reads a node (GET or HEAD).
     Get { key: Key, recursive: bool, quorum: bool },
-    /// Events.
+    /// Watches for events.
     Watch {
         key: Key,
         recursive: bool,
@@ -22,18 +22,18 @@ pub(crate) enum KeysRequest {
         since: Option<u64>,
         progress: Option<NonZeroU64>,
     },
-    /// A change. With `brief` its success is told by its name alone.
+    /// A write. With `brief` (`noValueOnSuccess`), the response contains only the action.
     Write { kind: Kind, brief: bool },
 }
 
 impl KeysRequest {
-    /// Whether it may have to wait for others before it is done.
+    /// Whether the request may wait on Raft or on events.
     pub(crate) fn waits(&self) -> bool {
         !matches!(self, KeysRequest::Get { quorum: false, .. })
     }
 }
 
-/// Reads a request: the decoded path after `/v2/keys`, the query, and the body if it is a form.
+/// Parses a request from the decoded path after `/v2/keys`, the query, and the form body, if any.
 pub(crate) fn parse(
     method: &Method,
     path: &[u8],
@@ -41,7 +41,7 @@ pub(crate) fn parse(
     body: Option<&[u8]>,
 ) -> Result<KeysRequest, StoreError> {
     if *method == Method::GET && query.is_empty() && body.is_none() {
-        // The most frequent request of all has nothing to check but its key.
+        // Fast path: a GET without parameters, the most common request.
         let key = Key::parse(path).map_err(|error| bad_key(&error))?;
         return Ok(KeysRequest::Get {
             key,
@@ -53,14 +53,14 @@ pub(crate) fn parse(
     let given = Parameters::check(method, form)?;
     let key = Key::parse(path).map_err(|error| bad_key(&error))?;
     if *method == Method::POST {
-        // The key that is made, whose name is not known yet, must be one that can be asked for.
+        // The generated in-order key must also be within the key limits.
         let child = [key.as_bytes(), b"/", &[b'0'; IN_ORDER_NAME_LEN]].concat();
         Key::parse(child).map_err(|error| bad_key(&error))?;
     }
     Ok(given.into_request(method, key))
 }
 
-/// The parameters, checked.
+/// The validated parameters.
 struct Parameters<'a> {
     value: Cow<'a, [u8]>,
     ttl: Option<u64>,
@@ -104,7 +104,7 @@ impl<'a> Parameters<'a> {
         let brief = quoted_bool(form.no_value_on_success.as_deref(), "noValueOnSuccess")?;
         let ttl = form.ttl.as_deref().filter(|ttl| !ttl.is_empty());
         let ttl = number(ttl, code::TTL_NOT_A_NUMBER, "ttl")?;
-        // etcd wraps around into the past.
+        // Reject huge TTLs, which in etcd overflow into the past.
         if ttl.is_some_and(|ttl| ttl > MAX_TTL_SECONDS) {
             return Err(request_error(code::TTL_NOT_A_NUMBER, "invalid value for \"ttl\""));
         }
@@ -193,7 +193,7 @@ impl<'a> Parameters<'a> {
     }
 }
 
-/// The write that a PUT asks for by its conditions.
+/// Selects the write operation for a PUT from its conditions.
 pub(crate) fn put(put: Put, prev_exist: Option<bool>, condition: Condition) -> Kind {
     let conditional = condition != Condition::default();
     match prev_exist {
@@ -204,7 +204,7 @@ pub(crate) fn put(put: Put, prev_exist: Option<bool>, condition: Condition) -> K
     }
 }
 
-/// The removal that a DELETE asks for.
+/// Selects the delete operation from its conditions.
 pub(crate) fn delete(key: Key, dir: bool, recursive: bool, condition: Condition) -> Kind {
     if condition == Condition::default() {
         Kind::Delete { key, dir, recursive }
@@ -213,7 +213,7 @@ pub(crate) fn delete(key: Key, dir: bool, recursive: bool, condition: Condition)
     }
 }
 
-/// Decimal digits only, up to the largest index.
+/// Parses a `u64` from decimal digits only.
 fn number(text: Option<&[u8]>, code: u16, name: &str) -> Result<Option<u64>, StoreError> {
     let Some(text) = text else { return Ok(None) };
     let digits = Some(text).filter(|text| !text.is_empty() && text.iter().all(u8::is_ascii_digit));
@@ -230,7 +230,7 @@ fn quoted_bool(raw: Option<&[u8]>, name: &str) -> Result<bool, StoreError> {
     }
 }
 
-/// Go's words for true and false.
+/// Parses a boolean like Go's `strconv.ParseBool`.
 fn boolean(raw: &[u8], cause: impl FnOnce() -> String) -> Result<bool, StoreError> {
     match raw {
         b"1" | b"t" | b"T" | b"TRUE" | b"true" | b"True" => Ok(true),
@@ -243,7 +243,7 @@ fn bad_key(error: &KeyError) -> StoreError {
     request_error(code::INVALID_FIELD, error)
 }
 
-/// An error of a parameter; these have no index.
+/// A request validation error, with index 0.
 pub(crate) fn request_error(code: u16, cause: impl std::fmt::Display) -> StoreError {
     StoreError::new(code, cause, 0)
 }

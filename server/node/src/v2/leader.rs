@@ -1,4 +1,5 @@
-//! `/mod/v2/leader/NAME`: the lock of that name, held by whoever is to lead, with the leader's name as its value.
+//! `/mod/v2/leader/NAME`: leader election on top of the lock of that name. The holder is the leader, and the
+//! lock's value is its name.
 
 use crate::v2::App;
 use crate::v2::auth::RequestCredentials;
@@ -12,10 +13,10 @@ use std::sync::Arc;
 
 const PREFIX: &[u8] = b"/mod/v2/leader/";
 
-/// `name` is missing.
+/// Error code: `name` is missing.
 const NAME_REQUIRED: u16 = 206;
 
-/// PUT waits until the name leads, GET tells the leader's name, DELETE lets another one lead.
+/// PUT waits until `name` is the leader, GET returns the leader's name, and DELETE resigns.
 pub(crate) async fn leader(State(app): State<Arc<App>>, request: Request) -> Result<Response, LockError> {
     allow(request.method(), "GET,PUT,DELETE")?;
     let queue = Queue::new(&app.handle, &name_of(request.uri(), PREFIX)?)?;

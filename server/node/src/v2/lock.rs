@@ -16,23 +16,23 @@ use std::time::Duration;
 
 const PREFIX: &[u8] = b"/mod/v2/lock/";
 
-/// The largest form; a larger one is refused with 413. The value of a lock is a name.
+/// Form size limit; larger forms get a 413. A lock's value is only a name.
 const MAX_FORM_BYTES: usize = 64 << 10;
 
-/// For the body of a request; a slower one is refused.
+/// Timeout for reading the request body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The longest time-out that is told from waiting for ever, in seconds.
+/// The `timeout` parameter is capped at one year.
 const MAX_TIMEOUT_SECS: u64 = 365 * 24 * 3_600;
 
-/// `timeout` is not a number.
+/// Error code: `timeout` is not a number.
 const TIMEOUT_NOT_A_NUMBER: u16 = 205;
-/// Neither `index` nor `value` is given.
+/// Error code: neither `index` nor `value` is given.
 const INDEX_OR_VALUE: u16 = 207;
-/// Both are given.
+/// Error code: both `index` and `value` are given.
 const INDEX_AND_VALUE: u16 = 208;
 
-/// POST waits for the lock, PUT keeps it, DELETE lets it go, GET tells who has it.
+/// POST acquires the lock, PUT renews it, DELETE releases it, and GET returns the holder.
 pub(crate) async fn lock(State(app): State<Arc<App>>, request: Request) -> Result<Response, LockError> {
     allow(request.method(), "GET,POST,PUT,DELETE")?;
     let queue = Queue::new(&app.handle, &name_of(request.uri(), PREFIX)?)?;
@@ -43,7 +43,7 @@ pub(crate) async fn lock(State(app): State<Arc<App>>, request: Request) -> Resul
     match method {
         Method::POST => acquire(&queue, &params, params.get("value").unwrap_or_default().into()).await,
         Method::PUT => {
-            // Clients that remember both send both.
+            // Some clients send both `index` and `value`; `index` wins.
             let selector = match params.get("index").filter(|index| !index.is_empty()) {
                 Some(index) => EntrySelector::Index(index.to_vec()),
                 None => parse_selector(&params, "Renew")?,
@@ -68,7 +68,7 @@ pub(crate) async fn lock(State(app): State<Arc<App>>, request: Request) -> Resul
     }
 }
 
-/// Lets those pass whose rights on the key of the queue suffice.
+/// Authorizes the request against the key of the lock's queue.
 pub(crate) async fn authorize(
     app: &App,
     queue: &Queue<'_>,
@@ -79,7 +79,7 @@ pub(crate) async fn authorize(
     authorized.map_err(LockError::NotPermitted)
 }
 
-/// Waits for the lock under a value, which may be empty.
+/// Acquires the lock with the given value, which may be empty.
 pub(crate) async fn acquire(
     queue: &Queue<'_>,
     params: &Parameters,
@@ -97,7 +97,7 @@ pub(crate) async fn acquire(
     Ok(text(index.to_string()))
 }
 
-/// Seconds; 0 is for ever.
+/// Parses the TTL in seconds; 0 means no expiry.
 fn ttl(params: &Parameters, cause: &str) -> Result<u64, LockError> {
     params
         .get("ttl")
@@ -120,18 +120,18 @@ fn number(raw: &[u8]) -> Option<u64> {
     str::from_utf8(digits?).ok()?.parse().ok()
 }
 
-/// A refusal of a parameter.
+/// An invalid parameter error.
 pub(crate) fn parameter_error(code: u16, cause: &str) -> LockError {
     LockError::Parameter(StoreError::new(code, cause, 0))
 }
 
-/// An answer in plain text.
+/// A plain-text response.
 pub(crate) fn text(text: String) -> Response {
     let plain = HeaderValue::from_static("text/plain; charset=utf-8");
     ([(header::CONTENT_TYPE, plain)], text).into_response()
 }
 
-/// The decoded rest of the path, which may have slashes in it.
+/// The lock name: the decoded path after `prefix`, which may contain slashes.
 pub(crate) fn name_of(uri: &Uri, prefix: &[u8]) -> Result<Vec<u8>, LockError> {
     let path::ParsedPath::Clean(path) = path::parse(uri.path()) else {
         return Err(LockError::NoRoute);
@@ -142,11 +142,11 @@ pub(crate) fn name_of(uri: &Uri, prefix: &[u8]) -> Result<Vec<u8>, LockError> {
     }
 }
 
-/// The parameters of a request: name and value, the body's before the query's.
+/// A request's name-value pairs, with body parameters before query parameters.
 pub(crate) struct Parameters(Vec<(Vec<u8>, Vec<u8>)>);
 
 impl Parameters {
-    /// Reads them. The body counts if it is a form.
+    /// Parses the query, and the body if it is a form.
     pub(crate) async fn read(request: Request) -> Result<Parameters, LockError> {
         let (head, body) = request.into_parts();
         let unreadable = |cause: &str| parameter_error(code::INVALID_FORM, cause);

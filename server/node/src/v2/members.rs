@@ -1,4 +1,4 @@
-//! `/v2/members` and `/v2/machines`: the members as far as they are known here, and changes of them.
+//! `/v2/members` and `/v2/machines`: the locally known member list, and membership changes.
 
 mod request;
 mod syntax;
@@ -19,11 +19,11 @@ use std::sync::Arc;
 
 const ALLOW: &str = "GET,POST,DELETE,PUT";
 
-/// What stands in the place of an id for the one that leads.
+/// Path segment that selects the leader instead of a member ID.
 const LEADER: &str = "leader";
 
 impl App {
-    /// All members, by id.
+    /// All members, sorted by ID.
     fn members(&self) -> Vec<Member> {
         let members = self.handle.cluster.members_for_clients().into_iter();
         members
@@ -36,20 +36,20 @@ impl App {
             .collect()
     }
 
-    /// An answer of this API: it names the cluster, and ends with a newline.
+    /// A JSON response with the cluster ID header and a trailing newline.
     fn document(&self, status: StatusCode, document: &impl Serialize) -> Response {
         let body = serde_json::to_string(document).unwrap_or_default() + "\n";
         let json = (header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
         (status, [json, (X_ETCD_CLUSTER_ID, self.cluster_id.clone())], body).into_response()
     }
 
-    /// An answer that says no more than that it is done.
+    /// A 204 response with the cluster ID header.
     fn no_content(&self) -> Response {
         let id = (X_ETCD_CLUSTER_ID, self.cluster_id.clone());
         (StatusCode::NO_CONTENT, [id]).into_response()
     }
 
-    /// A refusal of this API, which names the cluster too, unless the method is at fault.
+    /// An error response, with the cluster ID header except on a 405.
     fn error_response(&self, error: RouteError) -> Response {
         let with_cluster_id = !matches!(error, RouteError::Method(_));
         let mut response = error.into_response();
@@ -113,15 +113,15 @@ impl App {
     }
 }
 
-/// The number that a text stands for.
+/// Parses a hexadecimal member ID.
 fn id(text: &str) -> Result<u64, RouteError> {
     let digits = text.bytes().all(|byte| byte.is_ascii_hexdigit());
     let id = u64::from_str_radix(text, 16).ok().filter(|_| digits);
     id.ok_or_else(|| RouteError::NoMember(text.to_owned()))
 }
 
-/// What is refused, but for what depends on the method. Why a change would be unsafe is said in the log, since etcd's clients
-/// know one answer to all of that.
+/// Maps a change outcome to the errors common to all methods. The reason for an unsafe change is only logged,
+/// because etcd clients expect a generic 500.
 fn check_outcome(outcome: ChangeOutcome, text: &str) -> Result<(), RouteError> {
     match outcome {
         ChangeOutcome::Made => Ok(()),
@@ -132,14 +132,14 @@ fn check_outcome(outcome: ChangeOutcome, text: &str) -> Result<(), RouteError> {
             Err(RouteError::Conflict(reason))
         }
         ChangeOutcome::Unsafe(reason) => {
-            tracing::warn!(reason, "a change of the members was refused");
+            tracing::warn!(reason, "membership change rejected");
             Err(RouteError::Internal)
         }
         ChangeOutcome::Again | ChangeOutcome::Gone | ChangeOutcome::Open => Err(RouteError::Internal),
     }
 }
 
-/// The list, and additions to it.
+/// Lists members (GET) or adds one (POST).
 pub(crate) async fn members(State(app): State<Arc<App>>, request: Request) -> Response {
     let response = match *request.method() {
         Method::GET => Ok(app.document(
@@ -149,14 +149,15 @@ pub(crate) async fn members(State(app): State<Arc<App>>, request: Request) -> Re
             },
         )),
         Method::POST => app.add(request).await,
-        // These need an id.
+        // DELETE and PUT require a member ID.
         Method::DELETE | Method::PUT => Err(RouteError::Method("")),
         _ => Err(RouteError::Method(ALLOW)),
     };
     response.unwrap_or_else(|error| app.error_response(error))
 }
 
-/// One member. It is asked for by `leader` and not by its id; PUT there makes another one lead, which etcd does not have.
+/// Handles `/v2/members/{id}`. GET supports only `leader`. PUT on `leader` transfers leadership, which is a
+/// Berth extension.
 pub(crate) async fn member(
     State(app): State<Arc<App>>,
     Path(rest): Path<String>,
@@ -177,7 +178,7 @@ pub(crate) async fn member(
     response.unwrap_or_else(|error| app.error_response(error))
 }
 
-/// The members with what etcd's list does not tell of them: who leads, and who has no vote yet.
+/// `/berth/members`: the member list plus leader and learner status, which etcd's v2 list lacks.
 pub(crate) async fn member_roles(
     State(app): State<Arc<App>>,
     method: Method,

@@ -35,7 +35,7 @@ struct LeaderInfo {
     start_time: String,
 }
 
-/// This member, and since when its leader leads as far as it knows.
+/// `/v2/stats/self`: this member's state and its view of the leader's uptime.
 pub(crate) async fn self_stats(State(app): State<Arc<App>>, method: Method) -> Result<Response, RouteError> {
     allow(&method, "GET")?;
     let status = app.handle.published().status;
@@ -58,7 +58,7 @@ pub(crate) async fn self_stats(State(app): State<Arc<App>>, method: Method) -> R
     }))
 }
 
-/// A role as etcd calls it.
+/// etcd's name for a Raft role.
 pub(crate) fn role_name(role: Role) -> &'static str {
     match role {
         Role::Leader => "StateLeader",
@@ -80,7 +80,7 @@ struct Follower {
     counts: Counts,
 }
 
-/// Milliseconds.
+/// Round-trip latency in milliseconds.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Latency {
@@ -97,7 +97,7 @@ struct Counts {
     success: u64,
 }
 
-/// The smallest latency before the first is measured, as etcd has it.
+/// The minimum latency that etcd reports before the first sample.
 const UNMEASURED: f64 = 9_223_372_036_854_775_807.0;
 
 impl From<PeerStats> for Follower {
@@ -122,7 +122,7 @@ impl From<PeerStats> for Follower {
     }
 }
 
-/// The followers: how long messages take there and back, and how many appends were sent.
+/// `/v2/stats/leader`: round-trip latency and append counts per follower.
 pub(crate) async fn leader(State(app): State<Arc<App>>, method: Method) -> Result<Response, RouteError> {
     allow(&method, "GET")?;
     if app.handle.published().status.role != Role::Leader {
@@ -159,7 +159,7 @@ struct StoreStats {
     watchers: u64,
 }
 
-/// The keyspace's counters, and this member's own of reads and watches.
+/// `/v2/stats/store`: the store's write counters, plus this member's read and watch counters.
 pub(crate) async fn store(State(app): State<Arc<App>>, method: Method) -> Result<Response, RouteError> {
     allow(&method, "GET")?;
     let stats = app.handle.published().view.stats();
@@ -190,7 +190,7 @@ fn document(document: &impl Serialize) -> Response {
     ([(header::CONTENT_TYPE, json)], body).into_response()
 }
 
-/// A duration as Go writes it: `1h2m3.4s`, `850ms`.
+/// Formats a duration like Go: `1h2m3.4s`, `850ms`.
 fn go_duration(duration: Duration) -> String {
     let nanos = duration.as_nanos();
     if nanos < 1_000_000_000 {
@@ -215,7 +215,7 @@ fn go_duration(duration: Duration) -> String {
     text + &decimal(rest, 1_000_000_000) + "s"
 }
 
-/// `number / unit` with as many decimals as it takes; the unit is a power of ten.
+/// Formats `number / unit` without trailing zeros. `unit` must be a power of ten.
 fn decimal(number: u128, unit: u128) -> String {
     let (whole, part) = (number / unit, number % unit);
     if part == 0 {

@@ -1,4 +1,4 @@
-//! `/berth/transaction`: several writes in one step, or none of them.
+//! `/berth/transaction`: applies several v2 writes atomically.
 
 use crate::budget::Permit;
 use crate::http::timeouts::ConnectionState;
@@ -18,12 +18,12 @@ use http::{Request, StatusCode, header};
 use hyper::body::Incoming;
 use std::sync::Arc;
 
-/// The most conditions and writes together; more are refused. Other requests wait while one transaction is applied.
+/// Maximum conditions plus writes per transaction, since applying it blocks other requests.
 const MAX_PARTS: usize = 100;
 
 pub(crate) const PATH: &[u8] = b"/berth/transaction";
 
-/// Answers a request to [`PATH`].
+/// Handles a request to [`PATH`].
 pub(crate) async fn respond(
     app: &App,
     state: &Arc<ConnectionState>,
@@ -56,7 +56,7 @@ async fn try_respond(
     auth::authorize_all(app, credentials, &required_permissions(&transaction)).await?;
     let kind = Kind::Transaction(transaction);
     if let Some(name) = app.handle.incompatible_member(&kind) {
-        let cause = format!("member {name} does not know transactions, or was not heard of yet");
+        let cause = format!("member {name} does not know transactions, or has not connected yet");
         return Err(request_error(code::UNSUPPORTED_BY_MEMBER, cause).into());
     }
     let reply = app
@@ -69,7 +69,7 @@ async fn try_respond(
     let index = applied.events.last().map_or(reply.index, |event| event.index);
     let mut events = applied.events;
     if keys_render::events_len(&events) > app.handle.shared.budget.shares.max_response {
-        // The writes are done, so the client gets all but their values.
+        // The writes are already applied, so omit the values instead of failing.
         for event in events.iter_mut().map(Arc::make_mut) {
             event
                 .prev
@@ -87,7 +87,7 @@ async fn try_respond(
     })
 }
 
-/// What somebody has to be permitted: the path of each key, how it is used, and whether all below it is too.
+/// The permissions that a transaction needs, as (path, access, recursive) per key.
 fn required_permissions(transaction: &Transaction) -> Vec<(&[u8], Access, bool)> {
     let conditions = transaction.conditions.iter().map(|condition| &condition.key);
     let leases = transaction
@@ -104,7 +104,7 @@ fn required_permissions(transaction: &Transaction) -> Vec<(&[u8], Access, bool)>
     written.chain(read).collect()
 }
 
-/// The transaction that a document asks for.
+/// Parses and validates a transaction request.
 pub(crate) fn parse(document: &[u8]) -> Result<Transaction, StoreError> {
     let wire::Transaction { conditions, writes } =
         serde_json::from_slice(document).map_err(|error| request_error(code::INVALID_FORM, error))?;

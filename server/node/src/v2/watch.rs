@@ -1,4 +1,4 @@
-//! Watches: the head of the answer goes out at once, each event as a line in a chunk of its own.
+//! v2 watches: the response headers are sent immediately, then each event as one line in its own HTTP chunk.
 
 use crate::budget::Charge;
 use crate::http::timeouts::ConnectionState;
@@ -17,7 +17,7 @@ use http_body::Frame;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-/// Opens a watch. Errors come before the head; afterwards everything is 200.
+/// Opens a watch. Errors are only possible before the 200 response starts.
 pub(crate) async fn open(
     app: &App,
     state: &Arc<ConnectionState>,
@@ -25,7 +25,7 @@ pub(crate) async fn open(
     guard: Option<Box<WatchGuard>>,
 ) -> Result<Success, KeysError> {
     Metrics::add(&app.handle.shared.metrics.watch_requests, 1);
-    // The replica and the guard each keep the key.
+    // The replica and the guard each hold a copy of the key.
     let key = state.account.charge(2 * request.key.as_bytes().len());
     match app.handle.watch(request).await? {
         WatchResponse::Open {
@@ -62,8 +62,8 @@ pub(crate) async fn open(
     }
 }
 
-/// The events of a watch as a body. It ends after the one event of a long poll, when the reader of a stream is too
-/// slow, when its client may not see an event that comes, and when the node ends.
+/// A response body that streams watch events. It ends after a long poll's single event, when the client is
+/// too slow or loses read permission, or on shutdown.
 #[derive(Debug)]
 pub(crate) struct WatchBody {
     receiver: WatchReceiver,
@@ -71,7 +71,7 @@ pub(crate) struct WatchBody {
     shared: Arc<Shared>,
     guard: Option<Box<WatchGuard>>,
     _key: Charge,
-    /// About how many readers the last event had.
+    /// The approximate number of watchers of the last event.
     receivers: u32,
     done: bool,
 }
@@ -113,7 +113,7 @@ impl WatchBody {
 
 impl Drop for WatchBody {
     fn drop(&mut self) {
-        // The connection waits for its next request from now on.
+        // The connection is idle again, so start its keep-alive timeout.
         self.state.set_idle();
     }
 }

@@ -1,4 +1,4 @@
-//! One call: who makes it, and the ways to the state that all handlers share.
+//! The per-RPC context: caller identity, and the read and write paths shared by all handlers.
 
 use super::failure::RpcFailure;
 use super::inbound::ApiMessage;
@@ -17,15 +17,15 @@ use http::{HeaderMap, header};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// How often, and how long each time, a call waits for members that have not said yet which version they are. Members that start
-/// together meet within that time.
+/// Number and interval of polls while a call waits for members to report their versions. Members that start
+/// together connect within this time.
 const MAX_VERSION_POLLS: usize = 100;
 const VERSION_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What a field of the metadata takes beside its name and value.
+/// Memory overhead per metadata entry, excluding its name and value.
 const METADATA_OVERHEAD_BYTES: usize = 128;
 
-/// A call of any method.
+/// The context of one RPC.
 #[derive(Debug)]
 pub(super) struct Call {
     pub(super) app: Arc<App>,
@@ -37,18 +37,18 @@ pub(super) struct Call {
     upload: Mutex<Option<Upload>>,
 }
 
-/// Whether a read has to see every write that was answered before it.
+/// Whether a read must reflect all previously acknowledged writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReadConsistency {
     Linearizable,
-    /// What this member has will do.
+    /// Served from local state, which may be stale.
     Serializable,
 }
 
-/// A write that was carried out.
+/// The result of an applied write.
 pub(super) struct WriteResult {
     pub(super) header: ResponseHeader,
-    /// Of a transaction.
+    /// Set for transactions.
     pub(super) outcome: Option<TxnOutcome>,
 }
 
@@ -60,12 +60,12 @@ impl WriteResult {
     }
 }
 
-/// Lets those pass who may do everything.
+/// Permission check that requires the root role.
 pub(super) fn root(permissions: &CallerPermissions<'_>, _: &Keyspace) -> Result<(), Error> {
     permissions.check_root()
 }
 
-/// Lets all users pass, and everybody while credentials do not count.
+/// Permission check that accepts any authenticated user, or anyone if auth is disabled.
 pub(super) fn any_user(_: &CallerPermissions<'_>, _: &Keyspace) -> Result<(), Error> {
     Ok(())
 }
@@ -96,12 +96,12 @@ impl Call {
         &self.charge.account
     }
 
-    /// The charge of its request.
+    /// The memory charge of the request body.
     pub(super) fn upload(&self) -> MutexGuard<'_, Option<Upload>> {
         self.upload.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits for the memory of a response. That depends on this client, so other clients' requests do not wait with it.
+    /// Reserves memory for a response. The wait depends on this client, so the shared request pools are released first.
     pub(super) async fn reserve(&self, bytes: usize) -> Reservation {
         if let Some(reservation) = self.account().try_reserve(bytes) {
             return reservation;
@@ -114,20 +114,20 @@ impl Call {
         self.upload().iter_mut().for_each(Upload::move_to_account);
     }
 
-    /// Checks the credentials before a long request is read, so that it gets its sender's share of the memory.
+    /// Authenticates before a large request is read, so that it gets the right memory allowance.
     pub(super) async fn classify(&self) {
         if self.account().class() == ConnectionClass::Unauthenticated {
-            // Wrong ones are refused by the handler.
+            // The handler rejects invalid credentials later.
             drop(Box::pin(self.authorize_locally(&any_user)).await);
         }
     }
 
-    /// For a reader that keeps the present state while it waits for a turn, or for its client.
+    /// Accounts for pinning the current state while waiting for a permit or for the client.
     pub(super) fn pin_state(&self) -> StatePin {
         self.account().pin(self.shared().published.load().view.bytes())
     }
 
-    /// Whether all members know the commands of a level.
+    /// Whether all members support a feature level.
     pub(super) fn cluster_supports(&self, level: u16) -> bool {
         self.app
             .handle
@@ -136,7 +136,7 @@ impl Call {
             .is_none()
     }
 
-    /// Waits for memory, and then encodes a response whose values are shared with the state.
+    /// Reserves memory, then encodes a response whose values are shared with the store.
     pub(super) async fn respond(&self, message: &impl ApiMessage) -> Reply {
         let reservation = self.reserve(self.encoding.estimate(message.encoded_len())).await;
         Reply::Complete(reservation.attach(self.encoding.encode_unary(message)))
@@ -146,7 +146,7 @@ impl Call {
         &self.app.handle.shared
     }
 
-    /// The header of an answer at a revision.
+    /// A response header for the given revision.
     pub(super) fn header_at(&self, revision: i64) -> ResponseHeader {
         let identity = self.app.handle.identity;
         ResponseHeader {
@@ -157,26 +157,27 @@ impl Call {
         }
     }
 
-    /// The header of an answer at the newest revision.
+    /// A response header for the current revision.
     pub(super) fn header(&self) -> Option<ResponseHeader> {
         Some(self.header_at(self.shared().published.load().view.v3().revision()))
     }
 
-    /// Whether the client would rather go to another member than stay with one that has no leader.
+    /// Whether the client set `hasleader`, asking to fail if the member has no leader.
     fn needs_leader(&self) -> bool {
-        // JSON's clients write metadata with this in front.
+        // JSON gateway clients prefix metadata with `grpc-metadata-`.
         let names = ["hasleader", "grpc-metadata-hasleader"];
         names
             .iter()
             .any(|name| self.headers.get(*name).is_some_and(|value| value == "true"))
     }
 
-    /// Lets the call begin. With `uses_keyspace`, only if all members know v3: one that does not would end at its first entry.
+    /// Checks that the call may proceed. With `uses_keyspace`, all members must support v3, since an older
+    /// one would crash on the first v3 entry.
     pub(super) async fn admit(&self, uses_keyspace: bool) -> Result<(), RpcFailure> {
         let handle = &self.app.handle;
         handle.admit()?;
-        // Not during an election: the watches of a leader that has died come here just then, and Go's client gives them up
-        // when it hears this. Kubernetes would list everything anew.
+        // Do not fail during an election: a dead leader's watchers reconnect just then, and Go's client
+        // cancels a watch on "no leader", which makes Kubernetes relist everything.
         if self.needs_leader() {
             self.check_has_leader()?;
         }
@@ -199,20 +200,20 @@ impl Call {
         Err(Error::NotCapable.into())
     }
 
-    /// A member that is cut off says so at once, so that its client goes on to another.
+    /// Fails fast if the member has been without a leader for a while, so that the client tries another.
     pub(super) fn check_has_leader(&self) -> Result<(), Error> {
         let is_lost = self.shared().published.load().status.leader == 0
             && *self.shared().v3.condition.borrow() == ServingState::Leaderless;
         if is_lost { Err(Error::NoLeader) } else { Ok(()) }
     }
 
-    /// Waits until the published state has every write that was answered before.
+    /// Waits until the published state contains all previously acknowledged writes.
     pub(super) async fn catch_up(&self) -> Result<(), RpcFailure> {
         self.check_has_leader()?;
         Ok(self.app.handle.quorum_read().await??)
     }
 
-    /// Who calls, by the users of this state.
+    /// Authenticates the caller against the users in `published`.
     async fn caller(&self, published: &Published) -> Result<Caller, RpcFailure> {
         let users = published.view.auth();
         if self
@@ -270,8 +271,8 @@ impl Call {
         Ok((caller, published))
     }
 
-    /// Lets the caller pass by what this member knows of users. It may not have heard of a new right yet, so it catches up before
-    /// it refuses.
+    /// Authorizes the caller against local state. On denial, retries after a quorum read, in case a new grant
+    /// has not been applied here yet.
     pub(super) async fn authorize(
         &self,
         check: impl PermissionCheck,
@@ -291,7 +292,7 @@ impl Call {
         self.authorize_locally(check).await
     }
 
-    /// The state for a read, and who may read it.
+    /// Authorizes a read, and returns the caller and the state to read from.
     pub(super) async fn read(
         &self,
         consistency: ReadConsistency,
@@ -304,13 +305,13 @@ impl Call {
         self.authorize_locally(&check).await
     }
 
-    /// Carries out a write. Its rights are checked again where it is applied; the check of [`Call::authorize`] only keeps strangers
-    /// out of the log.
+    /// Proposes a write. Permissions are checked again at apply time; [`Call::authorize`] only keeps
+    /// unauthorized writes out of the log.
     pub(super) async fn write(&self, caller: Caller, write: V3Write) -> Result<WriteResult, RpcFailure> {
         self.write_with_permit(caller, write, Permit::default()).await
     }
 
-    /// The same with a turn, which is held until the write is applied.
+    /// Like `write`, holding `permit` until the write is applied.
     pub(super) async fn write_with_permit(
         &self,
         caller: Caller,
@@ -331,13 +332,13 @@ impl Call {
         })
     }
 
-    /// Carries out a write that is for root alone.
+    /// Proposes a write that requires the root role.
     pub(super) async fn admin_write(&self, write: V3Write) -> Result<Done, RpcFailure> {
         let caller = self.authorize(root).await?.0;
         Ok(self.write(caller, write).await?.done())
     }
 
-    /// Does work that would hold up other requests on a thread of its own, when it is its turn.
+    /// Runs expensive work on the blocking pool, with limited concurrency.
     pub(super) async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -348,7 +349,7 @@ impl Call {
         Ok(done.map_err(|_| Error::Stopped)?.0)
     }
 
-    /// Waits until a call that stays open has to end, and tells why.
+    /// Resolves with an error when a long-lived call must end because of shutdown or leader loss.
     pub(super) fn interrupted(&self) -> impl Future<Output = RpcFailure> + use<> {
         let mut condition = self.shared().v3.condition.subscribe();
         let needs_leader = self.needs_leader();
@@ -363,7 +364,7 @@ impl Call {
         }
     }
 
-    /// An answer that stays open until its stream ends, or until the member ends it.
+    /// A streaming response that lasts until the stream ends or the call is interrupted.
     pub(super) fn respond_streaming(
         &self,
         chunks: impl Stream<Item = Result<Bytes, RpcFailure>> + Send + 'static,
@@ -378,7 +379,7 @@ impl Call {
     }
 }
 
-/// Says whether some rights suffice for a call, at a state.
+/// A check of the caller's permissions against a keyspace.
 pub(super) trait PermissionCheck:
     Fn(&CallerPermissions<'_>, &Keyspace) -> Result<(), Error> + Sync
 {

@@ -1,4 +1,5 @@
-//! The automatic compaction of v3's history. Every member notes which revision was the newest when; the leader proposes.
+//! Automatic compaction of v3 history. Every member samples the current revision over time; only the leader
+//! proposes compactions.
 
 use crate::config::AutoCompaction;
 use crate::handle::Handle;
@@ -7,17 +8,17 @@ use berth_store::{Caller, Kind, V3Command, V3Write};
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// What is kept when nothing is said, and what is kept when the history takes half of the quota.
+/// The default retention, and the shorter one used once history exceeds half the quota.
 const DEFAULT_RETENTION_MS: u64 = 3_600_000;
 const SHORT_RETENTION_MS: u64 = 300_000;
 
-/// Time between two looks: a tenth of what is kept, within these bounds.
+/// Minimum and maximum check interval, which is otherwise a tenth of the retention.
 const CHECK_INTERVAL_RANGE_MS: (u64, u64) = (100, 10_000);
 
-/// Notes within the time that is kept; they stand this part of it apart.
+/// Number of revision samples per retention period.
 const SAMPLES_PER_RETENTION: u64 = 360;
 
-/// Compacts until its task is ended.
+/// Runs automatic compaction until the task is aborted.
 pub(crate) async fn run_auto_compaction(handle: Handle, policy: AutoCompaction) {
     let mut compactor = Compactor::new(policy, handle.shared.limits.v3.quota_bytes);
     let interval = Duration::from_millis(
@@ -36,7 +37,7 @@ pub(crate) async fn run_auto_compaction(handle: Handle, policy: AutoCompaction) 
         if let Some(revision) = due {
             tracing::debug!(revision, "compacting the history of v3");
             let (caller, write) = (Caller::Cluster, V3Write::Compact(revision));
-            // What fails is due again at the next look.
+            // A failed compaction is retried at the next check.
             drop(handle.propose(Kind::V3(V3Command { caller, write })).await);
         }
     }
@@ -45,9 +46,9 @@ pub(crate) async fn run_auto_compaction(handle: Handle, policy: AutoCompaction) 
 struct Compactor {
     policy: AutoCompaction,
     quota: u64,
-    /// Times and the newest revisions then, oldest first.
+    /// (time, revision) samples, oldest first.
     samples: VecDeque<(u64, i64)>,
-    /// The revision at the last look, if the store was full then.
+    /// The revision at the last check, if the store was full then.
     full_at: Option<i64>,
 }
 
@@ -101,12 +102,12 @@ impl Compactor {
                 } else {
                     retention
                 });
-                // Young history goes only when nothing else makes room.
+                // Compact recent history only if nothing else frees space.
                 let is_last_resort = is_full && history > 0 && by_age <= Some(keyspace.compacted());
                 if is_last_resort { was_full_at } else { by_age }
             }
         };
-        // The first revision has no changes: a store that nobody uses v3 of gets no entry of v3.
+        // Never compact at revision 1, so that a store that does not use v3 gets no v3 log entry.
         target.filter(|target| *target > keyspace.compacted().max(1))
     }
 }
@@ -119,7 +120,7 @@ mod tests {
     use berth_mvcc::Keyspace;
     use std::time::Duration;
 
-    /// How many milliseconds of history are left after two hours, with one put in ten seconds.
+    /// The shortest history, in milliseconds, left by any compaction over two hours with one put every ten seconds.
     fn min_retained_ms(policy: AutoCompaction, quota: u64) -> u64 {
         let (mut compactor, mut keyspace) = (Compactor::new(policy, quota), Keyspace::default());
         let put = TxnRequest::only(PutRequest {

@@ -1,26 +1,27 @@
-//! How many parts a request has, counted before it is decoded: two bytes on the wire can take hundreds in memory.
+//! Counts a request's conditions and operations before decoding, because two bytes on the wire can take
+//! hundreds in memory.
 
 use berth_etcd3::kv::{Operation, TxnRequest};
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
-/// A transaction may have this many times `--max-txn-ops` conditions and operations, at all depths together.
+/// Across all nesting levels, a transaction may have this multiple of `--max-txn-ops` conditions and operations.
 const NESTING_FACTOR: usize = 64;
 
-/// What one of them takes in memory.
+/// Memory used by one decoded condition or operation.
 pub(super) const PART_BYTES: usize = 256;
 
-/// In JSON each has at most this many objects, and fields.
+/// Maximum JSON objects and fields per condition or operation.
 const OBJECTS_PER_PART: usize = 2;
 const FIELDS_PER_PART: usize = 14;
 
-/// The decoder refuses what is nested more deeply.
+/// The protobuf decoder's recursion limit.
 const MAX_DEPTH: u32 = 100;
 
 pub(super) fn max_parts(txn_ops: usize) -> usize {
     txn_ops.max(128).saturating_mul(NESTING_FACTOR)
 }
 
-/// The conditions and operations of a transaction.
+/// Counts a transaction's conditions and operations, including nested ones.
 pub(super) fn parts(txn: &TxnRequest) -> usize {
     let mut parts = txn.compare.len();
     txn.any(&mut |operation| {
@@ -33,7 +34,7 @@ pub(super) fn parts(txn: &TxnRequest) -> usize {
     parts
 }
 
-/// The same for an encoded one, as far as it can be decoded.
+/// Counts the conditions and operations of a protobuf-encoded transaction, up to the first error.
 pub(super) fn encoded_parts(txn: &[u8]) -> usize {
     fn count(txn: &[u8], depth: u32) -> usize {
         let nested = |operation| {
@@ -51,7 +52,7 @@ pub(super) fn encoded_parts(txn: &[u8]) -> usize {
     count(txn, 0)
 }
 
-/// The fields of a protocol buffer that have a length, up to the first error.
+/// Iterates over a protobuf message's length-delimited fields, up to the first error.
 fn fields(mut message: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
     std::iter::from_fn(move || {
         while !message.is_empty() {
@@ -66,7 +67,8 @@ fn fields(mut message: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
     })
 }
 
-/// The least number of parts that would explain a document's structure. Base64 has none of these characters.
+/// A lower bound on the conditions and operations in a JSON request, from counting `{`, `[` and `,`. Base64
+/// contains none of these.
 pub(super) fn json_parts(document: &[u8]) -> usize {
     let count =
         |wanted: char| str::from_utf8(document).map_or(document.len(), |text| text.matches(wanted).count());

@@ -1,5 +1,5 @@
-//! The services `Lock` and `Election`. They make the keys that clientv3's `concurrency` makes, `NAME/<lease in hex>`, and the
-//! oldest key wins. So clients of both kinds stand in one queue.
+//! The `Lock` and `Election` services. They use the same keys as clientv3's `concurrency` package,
+//! `NAME/<lease in hex>`, where the oldest key wins, so both kinds of clients share one queue.
 
 use super::call::{Call, ReadConsistency};
 use super::failure::RpcFailure;
@@ -25,13 +25,13 @@ use futures_util::stream;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// The lease that a caller gets who names none, as in etcd.
+/// TTL of the lease granted if the caller provides none, as in etcd.
 const DEFAULT_LEASE_SECONDS: i64 = 60;
 
-/// How often a waiter or an observer holds the name of its queue.
+/// Copies of the lock name held per waiter or observer, for memory accounting.
 const NAME_COPIES: usize = 4;
 
-/// Changes that they take at a time, unless one revision has more.
+/// Bytes of changes fetched per batch. A single revision may exceed it.
 const BATCH_BYTES: u64 = 4 << 10;
 
 pub(super) async fn lock(call: Call, request: LockRequest) -> Result<LockResponse, RpcFailure> {
@@ -87,7 +87,7 @@ pub(super) async fn leader(call: Call, request: LeaderRequest) -> Result<Reply, 
     Ok(call.respond(&response).await)
 }
 
-/// Tells of the leader, of each of its values, and of each next leader.
+/// Streams the current leader, its value updates, and each subsequent leader.
 pub(super) async fn observe(call: Call, request: LeaderRequest) -> Result<Reply, RpcFailure> {
     let queue = queue_of(&request.name);
     let keyspace = read(&call, &queue, ReadConsistency::Linearizable).await?;
@@ -159,14 +159,14 @@ impl Observer {
             };
             self.unsent.push_back(response);
         }
-        // It keeps the candidates' versions also when they have been compacted.
+        // The observer retains the candidates' versions even after compaction, so charge for them.
         let candidates =
             usize::try_from(self.candidates.values().map(Version::bytes).sum::<u64>()).unwrap_or(usize::MAX);
         self.charge.set(candidates + NAME_COPIES * self.queue.key.len());
     }
 }
 
-/// Takes a place in a queue, or finds the one that this lease has there, and waits until all before it are gone.
+/// Creates or reuses this lease's key in the queue, and waits until all older keys are deleted.
 async fn acquire(
     call: Call,
     name: Bytes,
@@ -203,7 +203,7 @@ async fn acquire(
         },
         value,
     );
-    // On a task of its own: a key that is written after its client has left is taken back too.
+    // Run detached, so that a key written after the client disconnects is still cleaned up.
     let mut waiter = call
         .shared()
         .budget
@@ -233,7 +233,7 @@ async fn acquire(
             });
             let mut changes = InternalWatches::open(call.shared(), deletes, &keyspace);
             drop(keyspace);
-            // A compaction in between is a reason to look again, too.
+            // Recheck on a compaction error too.
             drop(changes.next().await);
         }
     };
@@ -273,7 +273,7 @@ async fn enqueue(call: Arc<Call>, mut entry: LeaderKey, value: Option<Bytes>) ->
     })
 }
 
-/// A place in a queue, which is given up when its caller stops waiting.
+/// A queue entry whose key is deleted if the caller stops waiting.
 struct Waiter {
     call: Arc<Call>,
     entry: LeaderKey,
@@ -290,13 +290,13 @@ impl Drop for Waiter {
                 Arc::clone(&self.call),
                 if_held(&self.entry, delete(self.entry.key.clone())),
             );
-            // If this fails, the key ends with its lease.
+            // If this fails, the key expires with its lease.
             runtime.spawn(async move { drop(kv::run(&call, txn).await) });
         }
     }
 }
 
-/// The keys of a lock or an election.
+/// The key range of a lock or election.
 fn queue_of(name: &[u8]) -> WatchSpec {
     let key = Bytes::from([name, b"/"].concat());
     WatchSpec {
@@ -322,13 +322,13 @@ async fn read(
         .v3()
         .has_few_keys(queue.span())
     {
-        // The caller is going to scan them. So each such call has a turn of its own, and other clients come in between.
+        // The caller will scan many keys, so queue for a permit first to let other clients run in between.
         call.run_blocking(|| ()).await?;
     }
     Ok(Arc::clone(call.read(consistency, may_read).await?.1.view.v3()))
 }
 
-/// An operation for as long as the key is the one that was made at `rev`; 0 stands for a key that is not there.
+/// A transaction that runs `operation` only if the key's create revision is `rev`; 0 means the key must not exist.
 fn if_held(entry: &LeaderKey, operation: impl Into<RequestOp>) -> TxnRequest {
     let mut txn = TxnRequest::only(operation);
     txn.compare.push(Compare {
@@ -356,7 +356,7 @@ fn delete(key: Bytes) -> DeleteRangeRequest {
     }
 }
 
-/// Watches of the member's own, which are closed when this is dropped.
+/// Internal watches, closed on drop.
 struct InternalWatches {
     shared: Arc<Shared>,
     notifier: Arc<WatchNotifier>,
@@ -364,7 +364,7 @@ struct InternalWatches {
 }
 
 impl InternalWatches {
-    /// Of what happens after a state.
+    /// Opens watches that start after the keyspace's current revision.
     fn open(
         shared: &Arc<Shared>,
         interests: impl IntoIterator<Item = WatchSpec>,
@@ -384,7 +384,7 @@ impl InternalWatches {
         }
     }
 
-    /// The next changes of any of them.
+    /// Waits for the next changes from any of the watches.
     async fn next(&mut self) -> Result<Arc<[Change]>, Error> {
         loop {
             self.notifier.take();

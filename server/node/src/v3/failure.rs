@@ -1,4 +1,4 @@
-//! Why a call failed, as its client is told.
+//! v3 errors as returned to clients.
 
 use crate::handle::AdmissionError;
 use crate::v2;
@@ -8,7 +8,7 @@ use berth_replica::ReplyError;
 use http::StatusCode;
 use std::borrow::Cow;
 
-/// A code of gRPC, and words.
+/// A gRPC status code and message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RpcFailure {
     pub(super) code: i32,
@@ -31,7 +31,7 @@ impl RpcFailure {
         })
     }
 
-    /// The status of HTTP that etcd's gateway has for the code.
+    /// The HTTP status that etcd's JSON gateway uses for this code.
     pub(super) fn http_status(&self) -> StatusCode {
         match self.code {
             1 => StatusCode::REQUEST_TIMEOUT,
@@ -71,7 +71,7 @@ impl From<AdmissionError> for RpcFailure {
         match error {
             AdmissionError::StaleData => RpcFailure::new(
                 Code::Unavailable,
-                "this member was restored from a backup, and the cluster that it belonged to lives on",
+                "this member was restored from a backup, and its original cluster is still running",
             ),
             AdmissionError::DiskFull | AdmissionError::MemoryFull => Error::NoSpace.into(),
             AdmissionError::Overloaded => Error::TooManyRequests.into(),
@@ -88,13 +88,13 @@ impl From<ReplyError> for RpcFailure {
             ReplyError::Dropped => Error::LeaderChanged,
             ReplyError::Superseded | ReplyError::Unknown => Error::TimeoutDueToLeaderFail,
             ReplyError::TooLarge => Error::RequestTooLarge,
-            // The keyspace refuses commands of v3 in its answer, not by an error.
+            // Store errors do not occur here: v3 commands report failures in their result.
             ReplyError::TimedOut | ReplyError::Store(_) => Error::Timeout,
         })
     }
 }
 
-/// The check of a password is v2's. It fails when too many wait for it, or when the password is wrong.
+/// Password verification is shared with v2. It fails on overload or a wrong password.
 impl From<v2::error::KeysError> for RpcFailure {
     fn from(failure: v2::error::KeysError) -> RpcFailure {
         if let v2::error::KeysError::Rejected(error) = failure {

@@ -1,4 +1,4 @@
-//! Calls as JSON: `POST /v3/…` over HTTP/1.1. A stream has one line for each answer.
+//! The JSON gateway: `POST /v3/…` over HTTP/1.1. Streams send one response per line.
 
 use super::call::Call;
 use super::failure::RpcFailure;
@@ -19,16 +19,17 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::time::{Instant, sleep_until};
 
-/// What a page of another site hears. It could send such a request without being asked for leave, since any content type is read.
-const ORIGIN_NOT_ALLOWED: &str = "the origin of the request is not let in; --cors does that\n";
+/// The error for a disallowed cross-origin request. Any `Content-Type` is accepted, so browsers can send one
+/// without a CORS preflight.
+const ORIGIN_NOT_ALLOWED: &str = "the request origin is not allowed; add it to --cors\n";
 
-/// What follows the prefix of the API in a path; the older prefixes mean the same.
+/// Strips the `/v3/` prefix or its older aliases from a path.
 pub(crate) fn method_path(path: &[u8]) -> Option<&[u8]> {
     let prefixes: [&[u8]; 3] = [b"/v3/", b"/v3beta/", b"/v3alpha/"];
     prefixes.into_iter().find_map(|prefix| path.strip_prefix(prefix))
 }
 
-/// Answers a request to a [`method_path`].
+/// Handles a request for a [`method_path`].
 pub(crate) async fn respond(
     app: &Arc<App>,
     state: &Arc<ConnectionState>,
@@ -111,7 +112,7 @@ fn with_deadline(deadline: Option<Instant>, mut chunks: ResponseStream) -> Respo
     stream::poll_fn(next).boxed()
 }
 
-/// Whether a browser sends this for a page that is neither this member's own nor one that may read its answers.
+/// Whether the request's `Origin` is neither this member's own nor allowed by CORS.
 fn is_disallowed_origin(app: &App, headers: &HeaderMap) -> bool {
     let Some(origin) = headers.get(header::ORIGIN) else {
         return false;
@@ -129,7 +130,7 @@ fn json_response(status: StatusCode, body: Body) -> ApiResponse {
     response
 }
 
-/// How a stream tells that it has failed.
+/// The final JSON line that reports a stream's error.
 fn stream_error_line(failure: &RpcFailure) -> Bytes {
     let status = failure.http_status();
     let error = json!({
@@ -141,7 +142,7 @@ fn stream_error_line(failure: &RpcFailure) -> Bytes {
     format!("{{\"error\":{error}}}\n").into()
 }
 
-/// An answer that is being sent. Its connection is not idle meanwhile, however long the next piece takes.
+/// A streaming response in progress. The idle timeout is suspended, however long the next chunk takes.
 struct ActiveStream {
     chunks: ResponseStream,
     running: InFlightCall,

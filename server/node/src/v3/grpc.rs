@@ -1,4 +1,4 @@
-//! Calls over gRPC: a request of HTTP/2 in, messages and a status out.
+//! The gRPC transport: maps HTTP/2 requests to handlers, and their results to messages and a status.
 
 use super::call::Call;
 use super::failure::RpcFailure;
@@ -18,7 +18,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-/// Answers the calls of one connection.
+/// Serves the RPCs of one connection.
 pub(crate) struct GrpcService {
     pub(crate) app: Arc<App>,
     pub(crate) account: Arc<Account>,
@@ -36,12 +36,12 @@ impl Service for GrpcService {
 
     fn call(&self, path: &str, headers: HeaderMap, body: RequestBody) -> Self::Call {
         let Some(mut running) = InFlightCall::by_name(path, &self.app.handle.shared, &self.account) else {
-            // Cut short: a client can repeat a long path with one byte.
+            // Truncate the path: with HPACK, a client can repeat a long path with a single byte.
             let status = Status::new(Code::Unimplemented, format!("unknown method {path:.200}"));
             return Box::pin(std::future::ready(Err(status)));
         };
         if self.account.is_closed() {
-            // One read of the socket can bring thousands of calls, which all get a turn before the connection ends.
+            // One socket read can deliver thousands of calls, all of which are polled before the connection closes.
             return Box::pin(std::future::pending());
         }
         let call = Call::new(
@@ -69,7 +69,7 @@ impl Service for GrpcService {
     }
 }
 
-/// The messages of an answer, and its call.
+/// An RPC's response messages and its in-flight state.
 pub(crate) struct GrpcResponse(Reply, InFlightCall);
 
 impl Stream for GrpcResponse {
@@ -78,7 +78,7 @@ impl Stream for GrpcResponse {
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let GrpcResponse(reply, running) = self.get_mut();
         let chunks = match reply {
-            // A message has at least its length.
+            // Empty means already sent, since an encoded message always has a length prefix.
             Reply::Complete(bytes) => {
                 return Poll::Ready((!bytes.is_empty()).then(|| Ok(std::mem::take(bytes))));
             }

@@ -1,4 +1,4 @@
-//! The messages that a client sends in a call.
+//! Reads and decodes the request messages of an RPC.
 
 use super::call::Call;
 use super::complexity;
@@ -17,27 +17,28 @@ use hyper::body::Incoming;
 use serde_json::Value;
 use std::any::TypeId;
 
-/// What gRPC itself takes beyond the limit of a request, as in etcd: so a request that is a little too large hears etcd's words.
+/// The gRPC message limit exceeds the request limit by this much, as in etcd, so a slightly oversized request
+/// gets etcd's error instead of gRPC's.
 const OVERHEAD_BYTES: usize = 512 << 10;
 
-/// The longest message on a stream. It names a lease, or the range of a watch.
+/// Size limit for a streamed request, which only carries a lease ID or a watch range.
 const MAX_STREAMED_BYTES: usize = 64 << 10;
 
-/// A message of the API.
+/// A v3 API message, encodable as protobuf and JSON.
 pub(super) trait ApiMessage: Message + Json + 'static {}
 
 impl<M: Message + Json + 'static> ApiMessage for M {}
 
-/// The body of a call.
+/// The request body of an RPC.
 #[derive(Debug)]
 pub(super) enum Inbound {
     Grpc(MessageReader<RequestBody>),
-    /// Documents one after the other, and what was read of the next.
+    /// Concatenated JSON values, and a buffer for the partially read one.
     Json(Incoming, BytesMut),
 }
 
 impl Inbound {
-    /// The only request of a call, and its charge.
+    /// Reads the single request of a unary call, with its memory charge.
     pub(super) async fn read_unary<M: ApiMessage>(self, call: &Call) -> Result<(M, Upload), RpcFailure> {
         let limit = call.shared().limits.v3.request_bytes + OVERHEAD_BYTES;
         match self {
@@ -47,7 +48,7 @@ impl Inbound {
                 Ok((messages.next().await?.ok_or_else(missing)?, upload))
             }
             Inbound::Json(incoming, _) => {
-                // Base64 makes four bytes of three.
+                // Allow for base64's 4/3 expansion.
                 let (value, upload) = Box::pin(receive_json(call, incoming, limit / 3 * 4)).await?;
                 Ok((
                     value.as_ref().map(from_value).transpose()?.unwrap_or_default(),
@@ -57,12 +58,11 @@ impl Inbound {
         }
     }
 
-    /// The next request of a stream; none when the client has sent all. Dropped on the way, it loses nothing. `buffer` is set to
-    /// what has been read ahead.
+    /// Reads a stream's next request; `None` at end of stream. Cancel safe. `buffer` is charged for the buffered bytes.
     pub(super) async fn next<M: ApiMessage>(&mut self, buffer: &mut Charge) -> Result<Option<M>, RpcFailure> {
         let (incoming, read) = match self {
             Inbound::Grpc(messages) => {
-                // A single byte that is left keeps the whole buffer.
+                // Even one unread byte keeps the whole buffer allocated.
                 if messages.is_drained() {
                     buffer.set(0);
                 }
@@ -102,7 +102,7 @@ impl Inbound {
     }
 }
 
-/// In the words of Go's gRPC, which clients know.
+/// Rejects an oversized message with grpc-go's error text, which clients recognize.
 fn check_length(length: usize, limit: usize) -> Result<(), RpcFailure> {
     if length > limit {
         let text = format!("grpc: received message larger than max ({length} vs. {limit})");
@@ -111,7 +111,7 @@ fn check_length(length: usize, limit: usize) -> Result<(), RpcFailure> {
     Ok(())
 }
 
-/// Reads until the first message is whole.
+/// Reads until the first message is fully buffered.
 async fn receive(
     call: &Call,
     messages: &mut MessageReader<RequestBody>,
@@ -143,7 +143,7 @@ async fn receive(
     }
 }
 
-/// The first document of a body, if it has one.
+/// Reads the body and parses its first JSON value, if any.
 async fn receive_json(
     call: &Call,
     incoming: Incoming,
@@ -175,7 +175,7 @@ fn add_parts(call: &Call, upload: &mut Upload, parts: usize) -> Result<(), Error
 
 impl From<Stalled> for RpcFailure {
     fn from(_: Stalled) -> RpcFailure {
-        RpcFailure::new(Code::DeadlineExceeded, "the request came too slowly")
+        RpcFailure::new(Code::DeadlineExceeded, "timed out reading the request")
     }
 }
 

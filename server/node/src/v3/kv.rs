@@ -1,4 +1,4 @@
-//! The writes of `KV`. A put and a delete are transactions of one operation.
+//! The write methods of the `KV` service. Put and delete run as single-operation transactions.
 
 use super::call::{Call, ReadConsistency, WriteResult};
 use super::complexity;
@@ -15,16 +15,17 @@ use berth_mvcc::{Cost, Keyspace, OpResult, TxnOutcome, Version, check_txn};
 use berth_store::{Caller, CallerPermissions, LIMITS_LEVEL, RANGE_BYTES, V3Write};
 use std::sync::Arc;
 
-/// The [`Cost`] of a transaction may have this many steps, or visit all keys twice. Other writes wait meanwhile.
+/// Limit on a transaction's [`Cost`]: this many steps or twice the key count, whichever is larger. Applying
+/// it blocks other writes.
 const MAX_STEPS: u64 = 1_000_000;
 
-/// One with more steps waits for its turn, and is checked beside the thread that serves clients.
+/// Costlier transactions run one at a time and are checked on the blocking pool.
 const CHEAP_STEPS: u64 = 256;
 
-/// Ranges are read outside of the event loop, so they may take this many times as long.
+/// Ranges are read outside the event loop, so their step limit is higher by this factor.
 const RANGE_FACTOR: u64 = 16;
 
-/// A longer response is encoded beside the thread that serves clients.
+/// Larger responses are encoded on the blocking pool.
 const MAX_INLINE_RESPONSE_BYTES: usize = 4 << 20;
 
 pub(super) async fn put(call: Call, request: PutRequest) -> Result<Reply, RpcFailure> {
@@ -92,7 +93,7 @@ async fn reply<A: ApiMessage>(
     }
 }
 
-/// Measures the response, and waits for its memory.
+/// Computes the response size and reserves memory for it.
 async fn reserve(
     call: &Call,
     outcome: TxnOutcome,
@@ -153,8 +154,8 @@ fn max_steps(keyspace: &Keyspace) -> u64 {
     MAX_STEPS.max(2 * keyspace.key_count() as u64)
 }
 
-/// Checks the cost in the published state. The state may change before the write is applied, so the limits go into the log with it
-/// as soon as all members know how.
+/// Checks the cost against the published state. The state may change before apply, so the limits are included
+/// in the log entry if all members support that.
 async fn write_within_limits(
     call: &Call,
     caller: Caller,
@@ -178,7 +179,7 @@ async fn write_within_limits(
             .write(caller.clone(), limited(txn.clone(), 4 * CHEAP_STEPS))
             .await
         {
-            // The state has grown meanwhile, and nothing was applied.
+            // The state grew meanwhile and nothing was applied, so retry as a costly transaction.
             Err(failure) if failure == Error::TooMuchWork.into() => {}
             written => return written,
         }

@@ -1,4 +1,4 @@
-//! The service `Lease`.
+//! The `Lease` service.
 
 use super::call::{Call, ReadConsistency, any_user};
 use super::failure::RpcFailure;
@@ -17,10 +17,10 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use std::sync::Arc;
 
-/// Renewals of one stream that are on their way together. Further ones wait in the connection.
+/// Maximum concurrent renewals per keep-alive stream. Further requests stay unread in the connection.
 const MAX_CONCURRENT_RENEWALS: usize = 256;
 
-/// What each of them is charged.
+/// Memory charged per in-flight renewal.
 const RENEWAL_BYTES: usize = 1 << 10;
 
 pub(super) async fn grant(call: Call, request: LeaseGrantRequest) -> Result<LeaseResponse, RpcFailure> {
@@ -34,7 +34,7 @@ pub(super) async fn create(call: &Call, request: LeaseGrantRequest) -> Result<Le
             .cast_signed(),
         id => id,
     };
-    // As in etcd, a lease outlasts an election: one and a half time-outs, in whole seconds.
+    // As in etcd, a lease must outlast an election: the minimum TTL is 1.5 election timeouts, rounded up to seconds.
     let min_ttl = (call.app.handle.cluster.timeouts.election_ms * 3).div_ceil(2_000);
     let ttl = request.ttl.max(min_ttl.cast_signed());
     let (caller, _) = call.authorize(any_user).await?;
@@ -61,7 +61,7 @@ pub(super) fn keep_alive(call: Call, inbound: Inbound) -> Reply {
     call.respond_streaming(renewals.try_buffered(MAX_CONCURRENT_RENEWALS).boxed())
 }
 
-/// A lease that is gone has 0 seconds; that is no error.
+/// Renews a lease. A missing lease is reported as TTL 0, not as an error.
 async fn renew(call: Arc<Call>, id: i64) -> Result<Bytes, RpcFailure> {
     let _renewal = call.account().charge(RENEWAL_BYTES);
     call.authorize(any_user).await?;
@@ -79,7 +79,8 @@ async fn renew(call: Arc<Call>, id: i64) -> Result<Bytes, RpcFailure> {
     Ok(call.encoding.encode_streamed(&LeaseResponse { header, id, ttl }))
 }
 
-/// Asks the leader how many milliseconds a lease has left. What is published afterwards tells whether it is there at all.
+/// Asks the leader for a lease's remaining milliseconds. Check the published state afterwards to see whether
+/// the lease exists.
 async fn query_leader(call: &Call, lease: i64, renews: bool) -> Result<u64, RpcFailure> {
     call.check_has_leader()?;
     Ok(call.app.handle.lease_read(LeaseQuery { lease, renews }).await??)
@@ -102,7 +103,7 @@ pub(super) async fn time_to_live(
     let (_, published) = call.authorize(may_read).await?;
     let lease = published.view.v3().lease(id);
     let keys = lease.filter(|_| with_keys).into_iter().flat_map(Lease::keys);
-    // Whole seconds that are certainly left: one less than the TTL right after a renewal, as in etcd.
+    // Round down: right after a renewal this is the TTL minus one, as in etcd.
     let left = |lease: &Lease| (left_ms / 1_000).cast_signed().min(lease.ttl - 1);
     Ok(LeaseTimeToLiveResponse {
         header: call.header(),

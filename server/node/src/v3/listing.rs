@@ -1,5 +1,5 @@
-//! `Range`. A long answer is measured first and then written in pieces out of the shared state, so a hundred lists of everything
-//! cost little more than their sockets' buffers.
+//! The `Range` RPC. A large response is sized first and then streamed in chunks from the shared state, so a
+//! hundred full listings cost little more than their socket buffers.
 
 use super::call::{Call, ReadConsistency};
 use super::failure::RpcFailure;
@@ -15,14 +15,14 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use std::sync::Arc;
 
-/// Bytes of keys and values in one piece, unless one key has more.
+/// Target bytes of keys and values per chunk. A single key may exceed it.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// What a key of a piece takes beside its own bytes: before it is encoded, and afterwards.
+/// Per-key overhead in a chunk: in memory before encoding, and in encoded form.
 const KEY_OVERHEAD_BYTES: usize = 160;
 const ENCODED_OVERHEAD_BYTES: usize = 24;
 
-/// The longest message that clients of gRPC can take.
+/// The largest message that gRPC clients can accept.
 const MAX_MESSAGE_BYTES: usize = (2 << 30) - 1;
 
 pub(super) async fn range(call: Call, request: RangeRequest) -> Result<Reply, RpcFailure> {
@@ -58,7 +58,7 @@ pub(super) async fn range(call: Call, request: RangeRequest) -> Result<Reply, Rp
             .charge(listing.rest.unshared_bytes() + listing.first.kvs.len() * KEY_OVERHEAD_BYTES),
     );
     let chunks = stream::unfold((listing, held), async |(mut listing, held)| {
-        // Other calls get their turn between two pieces.
+        // Yield to other calls between chunks.
         tokio::task::yield_now().await;
         let chunk = listing.next(&held.1.account).await?;
         Some((Ok(chunk), (listing, held)))
@@ -67,11 +67,11 @@ pub(super) async fn range(call: Call, request: RangeRequest) -> Result<Reply, Rp
 }
 
 struct Listing {
-    /// The response with the keys of the first piece. Its header is taken when that is sent.
+    /// The response with the first chunk's keys. Its header becomes `None` once that chunk is sent.
     first: RangeResponse,
     rest: RangeResult,
     encoding: Encoding,
-    /// In gRPC, the bytes of `rest`.
+    /// The encoded size of `rest` (gRPC only).
     rest_bytes: usize,
 }
 
@@ -87,7 +87,7 @@ impl Listing {
         if encoding == Encoding::Grpc && !rest.is_drained() {
             rest_bytes = rest.clone().map(|kv| kvs_response(vec![kv]).encoded_len()).sum();
             if first.encoded_len() + rest_bytes > MAX_MESSAGE_BYTES {
-                let text = "the answer would have more than 2 GiB; ask with a limit";
+                let text = "the response would exceed 2 GiB; set a limit";
                 return Err(RpcFailure::new(Code::ResourceExhausted, text));
             }
         }
@@ -120,7 +120,7 @@ impl Listing {
 
     fn encode(&self, part: &RangeResponse) -> Vec<u8> {
         let mut text = match (self.encoding, &part.header) {
-            // Messages that follow each other are one message with the keys of all.
+            // Concatenated protobuf messages merge into one, with their repeated fields appended.
             (Encoding::Grpc, None) => return part.encode_to_vec(),
             (Encoding::Grpc, Some(_)) => {
                 return [
@@ -134,7 +134,7 @@ impl Listing {
         };
         text += &kvs_json(&part.kvs);
         if self.rest.is_drained() {
-            // There is always a count behind the keys.
+            // The comma is safe because `count` always follows `kvs`.
             text = text + "]," + &json::to_string(&self.first)[1..];
         }
         text.into()

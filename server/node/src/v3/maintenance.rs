@@ -1,4 +1,4 @@
-//! How a member is doing: its status, its alarm, and gRPC's own health check.
+//! Member status, alarms, and the standard gRPC health check.
 
 use super::call::{Call, root};
 use super::failure::RpcFailure;
@@ -13,7 +13,7 @@ use berth_etcd3::{Done, Empty, Error};
 use berth_grpc::Code;
 use futures_util::{StreamExt as _, stream};
 
-/// The least size that is told. etcdctl divides by it.
+/// Minimum reported database size, because etcdctl divides by it.
 const MIN_DB_SIZE_BYTES: u64 = 4_096;
 
 const SERVING: HealthCheckResponse = HealthCheckResponse {
@@ -50,7 +50,7 @@ pub(super) async fn alarm(call: Call, request: AlarmRequest) -> Result<AlarmResp
         Some(AlarmAction::Get) => false,
         Some(AlarmAction::Deactivate) => call.authorize(root).await.map(|_| true)?,
         Some(AlarmAction::Activate) | None => {
-            let text = "a client cannot raise an alarm: each member raises and ends its own";
+            let text = "a client cannot raise an alarm: each member raises and clears its own";
             return Err(RpcFailure::new(Code::Unimplemented, text));
         }
     };
@@ -73,7 +73,7 @@ pub(super) async fn alarm(call: Call, request: AlarmRequest) -> Result<AlarmResp
     })
 }
 
-/// A compaction has freed all there is to free.
+/// A no-op: compaction already frees all reclaimable space.
 pub(super) async fn defragment(call: Call, _: Empty) -> Result<Done, RpcFailure> {
     call.authorize(root).await?;
     Ok(Done {

@@ -1,7 +1,7 @@
-//! The service `Cluster`, and the change of the leader.
+//! The `Cluster` service and `MoveLeader`.
 //!
-//! Every new member begins without a vote and gets one when it has caught up. Only one that a client added as a learner waits for
-//! its promotion, and only such a one is shown as a learner.
+//! Every new member starts as a Raft learner and is promoted automatically once caught up. Only a member
+//! explicitly added as a learner waits for manual promotion and is reported as one.
 
 use std::net::SocketAddr;
 
@@ -112,14 +112,15 @@ fn members_response(call: &Call) -> MembersResponse {
         }
     });
     MembersResponse {
-        // The members have no revision.
+        // The member list has no revision.
         header: Some(call.header_at(0)),
         members: members.collect(),
     }
 }
 
-/// A client URL on loopback, with the host of a member's peer URL. All hosts of `berth up` advertise the same loopback URL, at
-/// which `etcdctl endpoint health --cluster` would reach the local member instead of one that is down.
+/// Replaces a loopback client URL's host with that of the member's peer URL. All `berth up` hosts advertise
+/// the same loopback URL, so `etcdctl endpoint health --cluster` would otherwise reach the local member
+/// instead of one that is down.
 fn with_peer_host(client_url: &str, peer_url: &str) -> Option<String> {
     let (scheme, address) = client_url.split_once("://")?;
     let address = address
@@ -140,7 +141,7 @@ async fn change(call: &Call, change: MembershipChange) -> Result<MembersResponse
     let on_unsafe = |reason| {
         RpcFailure::new(
             Code::FailedPrecondition,
-            format!("the change of members is refused: {reason}"),
+            format!("membership change rejected: {reason}"),
         )
     };
     check_outcome(call.app.handle.change(change).await, on_unsafe).map(|()| members_response(call))

@@ -1,4 +1,4 @@
-//! The messages that a client gets in a call.
+//! Encodes the response messages of an RPC.
 
 use super::failure::RpcFailure;
 use super::inbound::ApiMessage;
@@ -6,16 +6,16 @@ use berth_etcd3::json;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 
-/// Bytes of an answer as they come. The first failure ends it.
+/// A stream of encoded response bytes, ended by the first error.
 pub(super) type ResponseStream = BoxStream<'static, Result<Bytes, RpcFailure>>;
 
-/// The answer of a call that has begun well.
+/// A handler's encoded response, either complete or streamed.
 pub(super) enum Reply {
     Complete(Bytes),
     Streaming(ResponseStream),
 }
 
-/// How the client wants its messages.
+/// The wire format of an RPC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Encoding {
     Grpc,
@@ -23,7 +23,7 @@ pub(super) enum Encoding {
 }
 
 impl Encoding {
-    /// About the length of a message that has so many bytes as a protocol buffer.
+    /// Estimates a message's encoded length from its protobuf size.
     pub(super) fn estimate(self, bytes: usize) -> usize {
         match self {
             Encoding::Grpc => bytes,
@@ -31,7 +31,7 @@ impl Encoding {
         }
     }
 
-    /// The only answer of a call.
+    /// Encodes a unary response.
     pub(super) fn encode_unary(self, message: &impl ApiMessage) -> Vec<u8> {
         let mut out = Vec::new();
         match self {
@@ -41,7 +41,7 @@ impl Encoding {
         out
     }
 
-    /// Adds one of the answers of a stream.
+    /// Appends one message of a response stream.
     pub(super) fn append(self, message: &impl ApiMessage, out: &mut Vec<u8>) {
         match self {
             Encoding::Grpc => berth_grpc::append(message, out),
@@ -53,7 +53,7 @@ impl Encoding {
         }
     }
 
-    /// One of the answers of a stream.
+    /// Encodes one message of a response stream.
     pub(super) fn encode_streamed(self, message: &impl ApiMessage) -> Bytes {
         let mut out = Vec::new();
         self.append(message, &mut out);

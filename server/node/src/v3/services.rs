@@ -1,4 +1,4 @@
-//! All methods on one screen: their names in gRPC, their paths below `/v3/`, and their handlers.
+//! The v3 method table: gRPC names, JSON gateway paths and handlers.
 
 use super::call::Call;
 use super::failure::RpcFailure;
@@ -13,10 +13,10 @@ use berth_grpc::Code;
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
 
-/// The service whose calls wait for no other call.
+/// The `KV` service, whose calls never wait on another call.
 pub(super) const KV: &str = "etcdserverpb.KV";
 
-/// What an open call is charged, with a short response.
+/// Base memory charge per open call, which covers a small response.
 const CALL_BYTES: usize = 5 << 10;
 
 struct Method {
@@ -45,7 +45,7 @@ macro_rules! methods {
     (@run $encodes:ident $call:ident $inbound:ident $handler:path) => { with_request($call, $inbound, $handler) };
 }
 
-// A handler that is `long` has one answer and encodes it itself, since it may be large.
+// `long` marks a unary handler that encodes its own response, because it may be large.
 methods! {
     "etcdserverpb.KV" {
         "Range" ["kv/range"] long listing::range,
@@ -114,7 +114,7 @@ methods! {
     }
 }
 
-/// What is answered in a cluster whose members do not all know v3 yet.
+/// Methods served even while some members do not support v3.
 const ALWAYS_AVAILABLE_METHODS: [&str; 3] = ["Status", "MemberList", "Check"];
 
 async fn with_request<Q: ApiMessage, A, F: Future<Output = Result<A, RpcFailure>>>(
@@ -135,7 +135,7 @@ async fn unary<Q: ApiMessage, A: ApiMessage, F: Future<Output = Result<A, RpcFai
     let (encoding, charge) = (call.encoding, call.account().charge(0));
     let limit = call.shared().budget.shares.max_response / 2;
     let (request, mut upload) = inbound.read_unary(&call).await?;
-    // It may wait for a lock.
+    // The handler may wait indefinitely for a lock, so release the shared pools.
     upload.move_to_account();
     let response = handler(call, request).await?;
     if encoding.estimate(response.encoded_len()) > limit {
@@ -145,24 +145,24 @@ async fn unary<Q: ApiMessage, A: ApiMessage, F: Future<Output = Result<A, RpcFai
         ));
     }
 
-    // The message shares nothing with the state, so waiting for room would hold as much.
+    // Do not wait for memory: the message shares nothing with the store, so it would use just as much while waiting.
     Ok(Reply::Complete(
         Reservation::Charged(charge).attach(encoding.encode_unary(&response)),
     ))
 }
 
-/// A call from its beginning to the end of its answer, which it counts when it is dropped.
+/// An RPC in progress. Records its status code in the metrics on drop.
 #[derive(Debug)]
 pub(super) struct InFlightCall {
     shared: Arc<Shared>,
     method: usize,
     pub(super) charge: Charge,
-    /// What it ended with; "cancelled" until it has.
+    /// The gRPC status code; `Cancelled` until the call completes.
     pub(super) code: i32,
 }
 
 impl InFlightCall {
-    /// The call of `/SERVICE/METHOD`.
+    /// Starts a call by its gRPC path, `/SERVICE/METHOD`.
     pub(super) fn by_name(path: &str, shared: &Arc<Shared>, account: &Arc<Account>) -> Option<InFlightCall> {
         let (service, name) = path.strip_prefix('/')?.split_once('/')?;
         InFlightCall::start(shared, account, |method| {
@@ -170,7 +170,7 @@ impl InFlightCall {
         })
     }
 
-    /// The call of a path below `/v3/`.
+    /// Starts a call by its JSON gateway path under `/v3/`.
     pub(super) fn by_path(path: &[u8], shared: &Arc<Shared>, account: &Arc<Account>) -> Option<InFlightCall> {
         InFlightCall::start(shared, account, |method| {
             method.paths.iter().any(|known| known.as_bytes() == path)
@@ -192,7 +192,7 @@ impl InFlightCall {
         Some(running)
     }
 
-    /// Whether its answers form a stream.
+    /// Whether the method streams its responses.
     pub(super) fn is_stream(&self) -> bool {
         METHODS[self.method].kind != "unary"
     }
@@ -215,7 +215,7 @@ impl InFlightCall {
         reply
     }
 
-    /// A part of the answer is on its way.
+    /// Counts response bytes sent.
     pub(super) fn record_sent(&self, bytes: &[u8]) {
         Metrics::add(&self.shared.v3.counts.sent_bytes, bytes.len() as u64);
     }

@@ -1,4 +1,4 @@
-//! The state in etcd's own terms: as its database file, and as its hashes. All of it is made beside the thread that serves clients.
+//! Exports the state as an etcd bbolt database and computes etcd-compatible hashes, all on the blocking pool.
 
 use super::call::{Call, root};
 use super::failure::RpcFailure;
@@ -15,13 +15,14 @@ use std::io::{self, BufWriter, Write};
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
-/// The most bytes of the file in one answer.
+/// Maximum snapshot bytes per response message.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// Answers that are made ahead of the reader; then the writing thread waits.
+/// Messages buffered ahead of the client before the writer thread blocks.
 const MAX_BUFFERED_CHUNKS: usize = 4;
 
-/// As in etcd it needs no quorum, and holds what this member has applied. With a quorum that is every write answered before.
+/// Streams a snapshot of this member's applied state. As in etcd it needs no quorum; with one, it includes
+/// all previously acknowledged writes.
 pub(super) async fn snapshot(call: Call, _: Empty) -> Result<Reply, RpcFailure> {
     call.authorize(root).await?;
     let busy = |_| {
@@ -35,7 +36,7 @@ pub(super) async fn snapshot(call: Call, _: Empty) -> Result<Reply, RpcFailure> 
     drop(call.catch_up().await);
     let (_, published) = call.authorize(root).await?;
     let revision = published.view.v3().revision();
-    tracing::info!(revision, "a snapshot in etcd's format is taken");
+    tracing::info!(revision, "taking a snapshot in etcd's format");
     let (header, encoding) = (call.header_at(revision), call.encoding);
     let state = call.pin_state();
     let (sender, mut chunks) = mpsc::channel(MAX_BUFFERED_CHUNKS);
@@ -51,14 +52,14 @@ pub(super) async fn snapshot(call: Call, _: Empty) -> Result<Reply, RpcFailure> 
             sent.map_err(|_| io::ErrorKind::BrokenPipe.into())
         });
         if let Err(error) = written {
-            // Nobody hears it if the reader is what failed.
+            // This send fails too if the client has disconnected.
             drop(sender.blocking_send(Err(RpcFailure::new(Code::Unknown, error.to_string()))));
         }
     });
     Ok(call.respond_streaming(stream::poll_fn(move |context| chunks.poll_recv(context))))
 }
 
-/// Sends the database in pieces, each with the number of bytes that follow it, and then its checksum.
+/// Sends the database in chunks, each with the remaining byte count, followed by its checksum.
 fn write(view: &View, mut send: impl FnMut(&[u8], u64) -> io::Result<()>) -> io::Result<()> {
     let (tables, stored) = (tables(view), EtcdHistory(view.v3()));
     let export = Export::new(&tables, &stored)?;

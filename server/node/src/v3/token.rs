@@ -1,7 +1,7 @@
-//! Tokens: a user's name, and a MAC of it. Its key is the hash of the user's password together with a secret of the members.
+//! Auth tokens: a user name and its HMAC, keyed with the user's password hash and a cluster secret.
 //!
-//! So a token is good on every member and after every restart, until the password changes, and no member has to remember it.
-//! Snapshots and backups have the hash, but not the secret.
+//! Tokens are stateless and valid on every member and across restarts, until the password changes. Exported
+//! snapshots and backups contain the hash but not the secret.
 
 use super::call::Call;
 use super::failure::RpcFailure;
@@ -21,7 +21,8 @@ fn new_secret() -> Option<V3Write> {
     )))
 }
 
-/// The leader does not wait for a login: after a restart it may not know the versions of all members, and would accept the hash alone.
+/// The leader creates the token secret without waiting for a login. Otherwise, after a restart it might not
+/// know all members' versions and would accept tokens signed with the hash alone.
 pub(super) async fn create_secret_if_due(handle: &Handle) {
     let is_due = {
         let Published {
@@ -36,7 +37,7 @@ pub(super) async fn create_secret_if_due(handle: &Handle) {
                 .is_none()
     };
     if is_due && let Some(write) = new_secret() {
-        // It is due again if this fails.
+        // On failure, the next check retries.
         drop(
             handle
                 .propose(Kind::V3(V3Command {
@@ -50,18 +51,18 @@ pub(super) async fn create_secret_if_due(handle: &Handle) {
 
 pub(super) struct Signer {
     cluster: u64,
-    /// None while a member may be of an earlier version, which signs with the hash alone.
+    /// `None` while some member may run an older version, which signs with the password hash alone.
     secret: Option<TokenKey>,
 }
 
 impl Signer {
-    /// None if no token can be valid: all members know of secrets, and no login has made one yet.
+    /// `None` if no token can be valid: all members support the secret, but it has not been created yet.
     pub(super) fn of(call: &Call, view: &View) -> Option<Signer> {
         let (cluster, secret) = (call.app.handle.identity.cluster, view.token_key().copied());
         (secret.is_some() || !call.cluster_supports(LIMITS_LEVEL)).then_some(Signer { cluster, secret })
     }
 
-    /// The same for a login, which makes the secret if it is due.
+    /// The signer for a login, creating the secret first if needed.
     pub(super) async fn for_login(call: &Call) -> Result<Signer, RpcFailure> {
         let current = || Signer::of(call, &call.app.handle.published().view);
         if current().is_none() {
@@ -71,7 +72,7 @@ impl Signer {
         Ok(current().ok_or(Error::Timeout)?)
     }
 
-    /// The token of a user who has proved its password.
+    /// Issues a token for an authenticated user.
     pub(super) fn issue(&self, user: &User) -> String {
         let (key, text) = self.key_and_message(user);
         format!(
@@ -81,12 +82,12 @@ impl Signer {
         )
     }
 
-    /// The user whose token this is.
+    /// Verifies a token and returns its user.
     pub(super) fn verify<'a>(&self, token: &[u8], users: &'a Auth) -> Option<&'a User> {
         let (name, mac) = str::from_utf8(token).ok()?.split_once('.')?;
         let user = users.user(&String::from_utf8(BASE64.decode(name).ok()?).ok()?)?;
         let (key, text) = self.key_and_message(user);
-        // Everybody knows the hash of a user without a password.
+        // The hash of a passwordless user is a public constant, so reject their tokens.
         let is_valid =
             user.hash != NO_PASSWORD && hmac::verify(&key, &text, &BASE64.decode(mac).ok()?).is_ok();
         is_valid.then_some(user)

@@ -1,4 +1,4 @@
-//! The service `Auth`. Users, roles and the switch are those of v2.
+//! The `Auth` service. Users, roles and the enabled flag are shared with v2.
 
 use super::call::{Call, ReadConsistency, any_user, root};
 use super::failure::RpcFailure;
@@ -44,7 +44,7 @@ pub(super) async fn enable(call: Call, _: Empty) -> Result<Done, RpcFailure> {
     let guests_may = |access| published.view.auth().permits_guest(b"/", access);
     if guests_may(Access::Read) || guests_may(Access::Write) {
         tracing::warn!(
-            "credentials count now, but the keys of v2 stay open to guests; 'etcdctl role delete guest' closes them"
+            "authentication is enabled, but v2 keys stay open to guests; 'etcdctl role delete guest' closes them"
         );
     }
     Ok(done)
@@ -54,7 +54,7 @@ pub(super) async fn disable(call: Call, _: Empty) -> Result<Done, RpcFailure> {
     change(&call, UserChange::Disable).await
 }
 
-/// Open to all, as in v2: a client has to know whether to log in.
+/// Needs no credentials, as in v2, because clients use it to find out whether to log in.
 pub(super) async fn status(call: Call, _: Empty) -> Result<AuthStatusResponse, RpcFailure> {
     call.catch_up().await?;
     let published = call.app.handle.published();
@@ -190,7 +190,7 @@ async fn change(call: &Call, change: UserChange) -> Result<Done, RpcFailure> {
     call.admin_write(V3Write::Users(change)).await
 }
 
-/// A hash is slow on purpose, so only root gets one made.
+/// Password hashing is deliberately slow, so check for root first.
 async fn hash(call: &Call, password: String) -> Result<String, RpcFailure> {
     call.authorize(root).await?;
     if password.len() > MAX_PASSWORD_BYTES {

@@ -1,5 +1,5 @@
-//! The service `Watch`: many watches on one stream. Events, progress and news leave in one order, so a progress answer never
-//! overtakes an event.
+//! The `Watch` service, which multiplexes watches on one stream. All responses share one queue, so a progress
+//! notification never overtakes an event.
 
 use super::call::Call;
 use super::failure::RpcFailure;
@@ -20,32 +20,34 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 
-/// The id of an answer that is about no watch, or about all.
+/// The watch ID of a response that concerns no watch, or all of them.
 const NO_WATCH: i64 = -1;
 
-/// The watches of a member. Another one is refused.
+/// Maximum watches per member.
 const MAX_WATCHES: usize = 1_000_000;
 
-/// The same for different ranges that are no prefix: the event loop compares each change with each of them.
+/// Maximum distinct non-prefix ranges, since the event loop compares every change against each one.
 const MAX_RANGES: usize = 4_096;
 
-/// What a watch is charged beside its keys. Ranges overlap at will, and each may queue the same changes.
+/// Memory charged per watch, excluding its keys. Range watches are also charged for a queue, since
+/// overlapping ranges may each queue the same changes.
 const WATCH_BYTES: usize = 1 << 10;
 const QUEUE_BYTES: usize = 16 << 10;
 
-/// What the events of one answer count at most, unless one revision has more. Python's and Java's gRPC refuse more than 4 MiB.
+/// Maximum event bytes per response; a single revision may exceed it. Python and Java gRPC clients reject
+/// messages over 4 MiB.
 const MAX_RESPONSE_BYTES: u64 = 1 << 20;
 
-/// What the events count that are taken and encoded ahead of the connection, unless one answer has more.
+/// Event bytes collected and encoded ahead of the connection. A single response may exceed it.
 const CHUNK_BYTES: u64 = 1 << 20;
 
-/// Watches that take their changes in one turn. The event loop may be waiting meanwhile.
+/// Maximum watches drained per lock acquisition, since the event loop may be waiting for the lock.
 const MAX_WATCHES_PER_PASS: usize = 256;
 
-/// A turn also ends when watches that are behind have read the history for this long.
+/// The lock is also released once lagging watches have scanned history for this long.
 const MAX_SCAN_TIME: Duration = Duration::from_millis(2);
 
-/// The runtime's timers count in milliseconds.
+/// Tokio's timer resolution; shorter delays are skipped.
 const MIN_BATCH_DELAY: Duration = Duration::from_millis(1);
 
 pub(super) fn watch(call: Call, inbound: Inbound) -> Reply {
@@ -80,13 +82,13 @@ struct Watch {
     with_previous: bool,
     in_fragments: bool,
     notifies_progress: bool,
-    /// It has had no event since progress was last due.
+    /// No event was sent since the last progress tick.
     is_quiet: bool,
-    /// Progress is due as soon as it is up to date.
+    /// Send a progress notification as soon as the watch has caught up.
     progress_due: bool,
 }
 
-/// What waits to be sent. Changes are encoded only when the connection has room for them.
+/// A queued response. Events are encoded only once memory is reserved for them.
 enum QueuedResponse {
     Control(WatchResponse),
     Events {
@@ -98,7 +100,7 @@ enum QueuedResponse {
 }
 
 impl QueuedResponse {
-    /// About its length, or more.
+    /// A conservative estimate of the encoded length.
     fn bytes(&self, encoding: Encoding) -> usize {
         encoding.estimate(match self {
             QueuedResponse::Control(control) => control.encoded_len(),
@@ -115,14 +117,14 @@ impl QueuedResponse {
                         .filter(|_| *with_previous)
                         .chain([&change.version])
                 });
-                // In JSON each becomes a message first.
+                // For JSON, each version is first converted to a message struct.
                 let overhead = if encoding == Encoding::Json { 256 } else { 8 };
                 versions.map(|version| version.message_len() + overhead).sum()
             }
         })
     }
 
-    /// Its part of the list of changes, which the watches of a span share.
+    /// This response's share of the change list, which is shared by all watches on the same range.
     fn own_bytes(&self) -> usize {
         match self {
             QueuedResponse::Control(_) => 0,
@@ -135,25 +137,25 @@ impl QueuedResponse {
 
 struct WatchStream {
     call: Arc<Call>,
-    /// None when the client has sent all; its watches go on.
+    /// `None` after the client half-closes the stream; its watches continue.
     inbound: Option<Inbound>,
     buffer: Charge,
     notifier: Arc<WatchNotifier>,
     open: BTreeMap<i64, Watch>,
     next_id: i64,
-    /// Watches that may have something to take.
+    /// Watches that may have pending events.
     ready: VecDeque<i64>,
     responses: VecDeque<QueuedResponse>,
     progress: Interval,
     wants_progress: bool,
-    /// The state of users and roles that last permitted all watches.
+    /// The auth state version against which all watches were last checked.
     auth_version: u64,
-    /// After events that many watch, the next ones wait until then and go out together; see [`crate::send_cost::SendCost`].
+    /// After high-fan-out events, further events are batched until this time; see [`crate::send_cost::SendCost`].
     batch_until: Option<Instant>,
 }
 
 impl WatchStream {
-    /// The next answers.
+    /// Waits for the next responses and encodes them.
     async fn next(&mut self) -> Result<Bytes, RpcFailure> {
         while self.responses.is_empty() {
             let request = async {
@@ -194,7 +196,7 @@ impl WatchStream {
             let is_first = chunk.is_empty();
             self.encode(response, &mut chunk);
             if is_first {
-                // The other watches mostly have as much; growing would copy the piece again and again.
+                // Other responses are usually of similar size, so preallocate to avoid repeated copying.
                 chunk.reserve((chunk.len() * self.responses.len()).min(bytes));
             }
         }
@@ -219,10 +221,10 @@ impl WatchStream {
         }
     }
 
-    /// Opens a watch, or gives the reason why not in etcd's words.
+    /// Creates a watch, or returns an etcd-compatible cancel reason.
     async fn create(&mut self, request: WatchCreateRequest) -> Result<(), String> {
         let mut interest = WatchSpec {
-            // The request's own bytes are a part of the connection's buffer.
+            // Copy the keys, because the request's bytes would keep the connection's buffer alive.
             key: Bytes::copy_from_slice(if request.key.is_empty() {
                 b"\0"
             } else {
@@ -301,7 +303,7 @@ impl WatchStream {
         }
     }
 
-    /// Adds an answer without events, at a revision or at the newest.
+    /// Queues a response without events, at `revision` or the current one.
     fn queue_control(&mut self, id: i64, revision: Option<i64>, fill: impl FnOnce(&mut WatchResponse)) {
         let mut control = WatchResponse {
             header: revision.map_or_else(
@@ -324,7 +326,7 @@ impl WatchStream {
         }
     }
 
-    /// Ends the watches whose client may not see their keys any more, by the users that are published now.
+    /// Cancels watches whose client has lost read permission in the published auth state.
     fn recheck_permissions(&mut self) {
         let published = self.call.shared().published.load_full();
         let users = published.view.auth();
@@ -345,7 +347,8 @@ impl WatchStream {
         }
     }
 
-    /// Takes what the watches have. Nothing changes meanwhile, so with none of them left, all are at one revision.
+    /// Collects pending events while holding the watch lock. If no watch remains ready, all are synced to the
+    /// same revision.
     fn collect_events(&mut self) {
         let shared = Arc::clone(self.call.shared());
         let mut watches = shared.v3.watches();
@@ -370,7 +373,7 @@ impl WatchStream {
                 Err(WatchCompacted(compacted)) => {
                     watches.close(slot);
                     self.open.remove(&id);
-                    // A client would go on from the revision in the header.
+                    // Use revision 0, because a client would resume from the header's revision.
                     self.queue_control(id, Some(0), |control| {
                         (control.canceled, control.compact_revision) = (true, compacted)
                     });
@@ -381,7 +384,7 @@ impl WatchStream {
         drop(watches);
         self.cancel_oversized();
         if self.ready.is_empty() && std::mem::take(&mut self.wants_progress) {
-            // The client of a watch that begins in the future would go on from too early.
+            // Skip the notification if a watch starts at a future revision, or its client would resume too early.
             if self
                 .open
                 .values()
@@ -393,7 +396,8 @@ impl WatchStream {
         self.recheck_permissions();
     }
 
-    /// Ends a watch whose next revision does not fit into a response. It is the last answer, since it fills a piece.
+    /// Cancels a watch whose next revision exceeds the response limit. Such a response is always last in the
+    /// queue, since it fills a chunk.
     fn cancel_oversized(&mut self) {
         let limit = self.call.shared().budget.shares.max_response;
         if let Some(last @ &QueuedResponse::Events { id, .. }) = self.responses.back()
@@ -481,7 +485,7 @@ impl Drop for WatchStream {
     }
 }
 
-/// A failure as Go prints it, which is what clients compare a watch's reason with.
+/// Formats an error as grpc-go does, since clients match on a watch's cancel reason.
 fn reason(failure: &RpcFailure) -> String {
     let code = usize::try_from(failure.code)
         .ok()

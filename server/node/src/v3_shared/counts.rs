@@ -1,9 +1,9 @@
-//! Counters of the v3 API, for `/metrics`. Nothing decides by them.
+//! v3 API counters, used only for `/metrics`.
 
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicU64;
 
-/// gRPC's codes as etcd's metrics name them, by their numbers.
+/// gRPC status code names as in etcd's metrics, indexed by code.
 pub(crate) const CODES: [&str; 17] = [
     "OK",
     "Canceled",
@@ -26,15 +26,15 @@ pub(crate) const CODES: [&str; 17] = [
 
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
-    /// Of each method, from the first call of any on.
+    /// Per-method counters, initialized on the first RPC.
     pub(crate) calls: OnceLock<Box<[CallCounts]>>,
-    /// Bytes of the messages that clients sent.
+    /// Message bytes received from clients.
     pub(crate) received_bytes: AtomicU64,
-    /// Bytes of the messages that clients got.
+    /// Message bytes sent to clients.
     pub(crate) sent_bytes: AtomicU64,
     pub(crate) ranges: AtomicU64,
     pub(crate) renewals: AtomicU64,
-    /// Events that watches got.
+    /// Events sent to watches.
     pub(crate) events: AtomicU64,
 }
 
@@ -45,6 +45,6 @@ pub(crate) struct CallCounts {
     /// `unary`, `server_stream` or `bidi_stream`.
     pub(crate) kind: &'static str,
     pub(crate) started: AtomicU64,
-    /// By the code that they ended with.
+    /// Completed calls by gRPC status code.
     pub(crate) handled: [AtomicU64; CODES.len()],
 }

@@ -1,4 +1,4 @@
-//! What is beside the keys and the members: metrics, variables, the level of the log, cross-origin requests.
+//! Tests for metrics, debug variables, the log level endpoint and CORS.
 
 use crate::client::{HttpResponse, Server};
 use berth_node::{LogLevel, SetLogLevel};
@@ -12,7 +12,7 @@ fn with_headers(server: &Server, request: &str, headers: &str, body: &str) -> Ht
     client.response(request.starts_with("HEAD"))
 }
 
-/// The value of a sample, written as on the page.
+/// The value of a sample on the metrics page, by its exact name and labels.
 fn sample(page: &str, name: &str) -> f64 {
     let line = page
         .lines()
@@ -86,7 +86,7 @@ fn metrics_use_etcd_names() {
     let mut once = names.clone();
     once.sort_unstable();
     once.dedup();
-    assert_eq!(once.len(), names.len(), "a name comes twice");
+    assert_eq!(once.len(), names.len(), "duplicate metric name");
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn log_level_endpoint_invokes_callback() {
         (400, "{\"message\":\"Invalid json body\"}".to_owned())
     );
     assert_eq!(put(&"x".repeat(2_000)).0, 400);
-    assert_eq!(put("{\"Level\":\"TRACE\"}").0, 501, "it did not work");
+    assert_eq!(put("{\"Level\":\"TRACE\"}").0, 501, "the callback failed");
     assert_eq!(
         *levels.lock().unwrap(),
         [LogLevel::Debug, LogLevel::Error, LogLevel::Trace]

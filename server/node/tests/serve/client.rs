@@ -1,4 +1,4 @@
-//! A node in a scratch directory, and an HTTP/1.1 client with nothing between the test and the wire.
+//! Test harness: a node in a temporary directory, and a raw HTTP/1.1 client.
 
 use berth_node::{Node, NodeConfig, NodeError};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
-/// Longest wait for anything.
+/// The timeout for all waits in these tests.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A running node.
@@ -67,25 +67,25 @@ impl Server {
         Client::connect(self.address())
     }
 
-    /// One request on a connection of its own.
+    /// Sends one request on a new connection.
     pub(crate) fn request(&self, method: &str, target: &str, form: &str) -> HttpResponse {
         self.client().request(method, target, form)
     }
 
-    /// Ends the node in order and gives back its directory.
+    /// Shuts the node down gracefully and returns its data directory.
     pub(crate) fn stop(mut self) -> TempDir {
         self.runtime.block_on(self.node.take().unwrap().shutdown());
         self.dir
     }
 
-    /// Begins the node's end, and gives what tells of it.
+    /// Starts shutdown in the background and returns its join handle.
     pub(crate) fn start_shutdown(&mut self) -> tokio::task::JoinHandle<()> {
         let node = self.node.take().unwrap();
         self.runtime.spawn(node.shutdown())
     }
 }
 
-/// An answer.
+/// A parsed HTTP response.
 #[derive(Debug)]
 pub(crate) struct HttpResponse {
     pub(crate) status: u16,
@@ -105,7 +105,7 @@ impl HttpResponse {
     }
 }
 
-/// A connection.
+/// A raw HTTP/1.1 connection.
 pub(crate) struct Client {
     pub(crate) reader: BufReader<TcpStream>,
 }
@@ -187,7 +187,7 @@ impl Client {
         self.chunk().map(|line| serde_json::from_str(&line).unwrap())
     }
 
-    /// All whole events until the end of the connection, which may be cut.
+    /// Reads all complete events until the connection is closed or reset.
     pub(crate) fn remaining_events(&mut self) -> Vec<serde_json::Value> {
         let mut bytes = Vec::new();
         drop(self.reader.read_to_end(&mut bytes));
@@ -198,7 +198,7 @@ impl Client {
             .collect()
     }
 
-    /// Whether the server closes the connection within a time.
+    /// Whether the server closes the connection within `time`.
     pub(crate) fn is_closed_within(&mut self, time: Duration) -> bool {
         self.reader.get_ref().set_read_timeout(Some(time)).unwrap();
         let mut rest = Vec::new();
@@ -209,14 +209,14 @@ impl Client {
     }
 }
 
-/// Asks until there is an answer, with a deadline.
+/// Polls until `check` returns a value; panics on timeout.
 pub(crate) fn wait_until<T>(description: &str, mut check: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         if let Some(value) = check() {
             return value;
         }
-        assert!(Instant::now() < deadline, "{description} did not come");
+        assert!(Instant::now() < deadline, "timed out waiting for {description}");
         std::thread::sleep(Duration::from_millis(10));
     }
 }

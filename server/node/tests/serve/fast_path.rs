@@ -1,8 +1,8 @@
-//! Plain requests have a loop of their own: it answers as hyper does, and a connection may change from one to the other.
+//! The fast path must respond exactly like hyper, and a connection must be able to switch between them.
 
 use crate::client::{Client, HttpResponse, Server};
 
-/// A header that makes a request none of the plain ones, and changes nothing else.
+/// A header whose only effect is to bypass the fast path.
 const FORCE_HYPER: &str = "TE: trailers\r\n";
 
 fn request(method: &str, target: &str, extra: &str, form: &str) -> String {
@@ -13,7 +13,7 @@ fn request(method: &str, target: &str, extra: &str, form: &str) -> String {
     )
 }
 
-/// The head, but for what differs between any two answers.
+/// The sorted response header lines, without those that vary between runs.
 fn stable_headers(response: &HttpResponse) -> Vec<String> {
     let mut lines: Vec<String> = response
         .head
@@ -59,7 +59,7 @@ fn fast_path_and_hyper_responses_match() {
             client.send(request(method, target, extra, form).as_bytes());
             let response = client.response(false);
             let lines = stable_headers(&response).into_iter();
-            // A time is written without its last zeros, so its length changes from one run to the next.
+            // Timestamps omit trailing zeros, so `Content-Length` varies between runs.
             let timed = response.body.contains("\"expiration\"");
             let stable = lines.filter(|line| {
                 let is_run_specific = line.starts_with("X-Etcd-Cluster-Id: ");

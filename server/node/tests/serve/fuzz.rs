@@ -1,4 +1,4 @@
-//! Random requests in long rows: each is answered, no answer is a failure of the server, and the member goes on.
+//! Fuzzing with pipelined random requests: each gets a response, none is a 5xx, and the member keeps working.
 
 #[path = "../../../../tests/fuzz/mutate.rs"]
 mod mutate;
@@ -9,16 +9,16 @@ use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
-/// Requests made of valid parts. Each is several mutations: of method, path, and some parameters.
+/// Number of well-formed requests with a random method, path and parameters.
 const REQUESTS: u64 = 24_000;
-/// Heads of any bytes, each on a connection of its own.
+/// Number of mutated request heads, each sent on a new connection.
 const HEAD_ROUNDS: u64 = 3_000;
-/// Requests sent at a time.
+/// Requests per pipelined batch.
 const PIPELINE_DEPTH: u64 = 48;
-/// Connections at work.
+/// Concurrent connections.
 const CLIENTS: u64 = 3;
 
-/// No bad escape in a path: its answer ends the connection, and with it the row.
+/// Contains no invalid escapes, since those close the connection and would abort the batch.
 const PATHS: &[&str] = &[
     "",
     "/",
@@ -111,7 +111,7 @@ fn fields(rng: &mut Noise) -> String {
     fields.collect::<Vec<_>>().join("&")
 }
 
-/// A request, and whether its answer has a head only.
+/// Returns a random request and whether it is a HEAD request.
 fn random_request(rng: &mut Noise) -> (String, bool) {
     let method = *rng.pick(METHODS);
     let path = if rng.once_in(12) {
@@ -120,7 +120,7 @@ fn random_request(rng: &mut Noise) -> (String, bool) {
         format!("/v2/keys{}", rng.pick(PATHS))
     };
     let query = fields(rng);
-    // Only a form that is read leaves the connection as it was.
+    // Send a body only if the server will read it, so that the connection stays usable.
     let is_unclean = ["//", "..", "%2e", "%zz"].iter().any(|part| path.contains(part));
     let sends_form =
         path.starts_with("/v2/keys") && !is_unclean && matches!(method, "PUT" | "POST") && !rng.once_in(4);
@@ -137,11 +137,11 @@ fn random_request(rng: &mut Noise) -> (String, bool) {
     (request, method == "HEAD")
 }
 
-/// What may be answered: refusals that are documented, and never a failure of the server.
+/// Checks that the status is a documented one, never a 5xx, and that JSON bodies parse.
 fn check(response: &HttpResponse, request: &str) {
     let allowed = [200, 201, 301, 307, 400, 401, 403, 404, 405, 412, 413, 414, 415];
     assert!(allowed.contains(&response.status), "{response:?} to {request}");
-    // Only new members are told in a document whose kind matters.
+    // Only the members API rejects a `Content-Type` with 415.
     assert!(
         response.status != 415 || request.contains("/v2/members"),
         "{response:?}"
@@ -205,16 +205,16 @@ fn every_pipelined_random_request_gets_valid_response() {
     let after = again
         .request("GET", "/v2/keys/?recursive=true&sorted=true", "")
         .body;
-    // Nothing of it is lost; only what the time to live was is less by now.
+    // Keys survive the restart, although some may have expired.
     let key_count = |body: &str| body.matches("\"key\":").count();
     assert!(key_count(&after) <= key_count(&before) && key_count(&after) > 0);
 }
 
-/// The status of the first answer on a connection that sends some bytes and then nothing more.
+/// Sends bytes, half-closes the connection, and returns the first response's status.
 fn first_status(address: SocketAddr, bytes: &[u8]) -> Option<u16> {
     let mut socket = TcpStream::connect(address).unwrap();
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
-    // The server may answer and close before it has read all.
+    // The server may respond and close before reading everything.
     let _ = socket
         .write_all(bytes)
         .and_then(|()| socket.shutdown(std::net::Shutdown::Write));

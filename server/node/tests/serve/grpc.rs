@@ -1,4 +1,4 @@
-//! Clients of gRPC that do not take their answers.
+//! gRPC clients that do not read their responses.
 
 use crate::client::{Server, TIMEOUT, runtime};
 use berth_etcd3::kv::RangeRequest;
@@ -7,7 +7,7 @@ use h2::client::{ResponseFuture, SendRequest};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
-/// Asks so often for the key `k`. The task ends with the connection.
+/// Sends `calls` Range requests for key `k`. The returned task exits when the connection closes.
 async fn send_ranges(
     server: &Server,
     calls: usize,
@@ -47,7 +47,7 @@ fn longest_stalled_connection_is_evicted() {
     let put = format!(r#"{{"key":"aw==","value":"{}"}}"#, "AAAA".repeat(350_000));
     assert_eq!(server.request("POST", "/v3/kv/put", &put).status, 200);
     runtime().block_on(async {
-        // Each gets three responses, and five connections fill what may wait.
+        // Each connection buffers three responses, and five connections fill the backlog.
         let (_unread, first) = send_ranges(&server, 70).await;
         let _others = futures_util::future::join_all([70; 4].map(|calls| send_ranges(&server, calls))).await;
         let started = tokio::time::Instant::now();
@@ -56,15 +56,18 @@ fn longest_stalled_connection_is_evicted() {
             .body
             .contains("http_waiting_bytes 0\n")
         {
-            assert!(started.elapsed() < TIMEOUT, "the answers do not count");
+            assert!(
+                started.elapsed() < TIMEOUT,
+                "stalled responses were not counted in the backlog"
+            );
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        assert!(!first.is_finished(), "it is cut only to make room");
+        assert!(!first.is_finished(), "evicted before the backlog was full");
         let (responses, _second) = send_ranges(&server, 70).await;
         drop(
             tokio::time::timeout(TIMEOUT, first)
                 .await
-                .expect("the end of the first connection"),
+                .expect("the first connection is closed"),
         );
         let lengths = futures_util::future::join_all(responses.into_iter().map(length));
         let lengths = tokio::time::timeout(TIMEOUT, lengths).await.unwrap();

@@ -134,7 +134,7 @@ fn key_expires_at_its_ttl_and_not_before() {
     assert_eq!(set["node"]["ttl"], 1);
     let got = server.request("GET", "/v2/keys/t", "").json();
     assert_eq!(got["node"]["expiration"], set["node"]["expiration"]);
-    wait_until("the end of the key", || {
+    wait_until("key expiry", || {
         (server.request("GET", "/v2/keys/t", "").status == 404).then_some(())
     });
     let lived = started.elapsed();

@@ -1,4 +1,4 @@
-//! Starting, ending and coming back.
+//! Startup, shutdown and restart.
 
 use crate::client::{Server, TIMEOUT, config, runtime, wait_until};
 use berth_node::{DiskError, Node, NodeError};
@@ -64,7 +64,7 @@ fn startup_errors_identify_locked_directory_and_busy_port() {
     assert_eq!(
         other.path().read_dir().unwrap().count(),
         0,
-        "nothing is made before the ports are bound"
+        "nothing is created before the ports are bound"
     );
 }
 
@@ -80,7 +80,7 @@ fn shutdown_does_not_wait_for_watchers() {
     let shutdown = server.start_shutdown();
     assert!(poll.event().is_none(), "the watch ends without an event");
     assert!(poll.is_closed_within(TIMEOUT) && idle.is_closed_within(TIMEOUT));
-    wait_until("the end", || shutdown.is_finished().then_some(()));
+    wait_until("shutdown", || shutdown.is_finished().then_some(()));
     assert!(std::net::TcpStream::connect(address).is_err());
 }
 

@@ -1,4 +1,4 @@
-//! What is too large, too long or too slow.
+//! Request size limits and timeouts.
 
 use crate::client::{Server, TIMEOUT};
 use std::io::Write;
@@ -50,7 +50,7 @@ fn form_limit_is_one_and_a_half_mib() {
     assert_eq!(
         expecting.response(false).status,
         413,
-        "without leave to send it all"
+        "rejected without 100 Continue"
     );
 }
 
@@ -67,7 +67,7 @@ fn client_sending_oversized_body_still_receives_413() {
         )
         .as_bytes(),
     );
-    // Many clients read the answer only when they have sent all.
+    // Many clients read the response only after sending the whole body.
     let chunk = vec![b'x'; 1 << 20];
     for _ in 0..megabytes {
         client.send(&chunk);
@@ -76,7 +76,7 @@ fn client_sending_oversized_body_still_receives_413() {
     assert_eq!(
         client.request("GET", "/v2/keys", "").status,
         200,
-        "the connection goes on"
+        "the connection is reusable"
     );
 }
 
@@ -94,7 +94,7 @@ fn listings_of_any_size_are_complete() {
             assert_eq!(nodes[number]["key"], format!("/d/{number:03}"));
         }
     }
-    // One that is sent in pieces, and what was asked behind it.
+    // A listing large enough to be written in chunks, with another request pipelined after it.
     let value = format!("value={}", "x".repeat(300_000));
     assert_eq!(client.request("PUT", "/v2/keys/d/long", &value).status, 201);
     let request = "GET /v2/keys/d HTTP/1.1\r\nHost: t\r\n\r\n";

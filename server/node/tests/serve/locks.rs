@@ -1,11 +1,11 @@
-//! The lock and the leader module.
+//! Tests for the v2 lock and leader modules.
 
 use crate::client::{Client, HttpResponse, Server, TIMEOUT, wait_until};
 use std::time::{Duration, Instant};
 
 const LOCK: &str = "/mod/v2/lock/l";
 
-/// The places in the queue of a lock, by index.
+/// The indexes of a lock's queue entries, in order.
 fn queue_indexes(server: &Server, name: &str) -> Vec<u64> {
     let listed = server.request("GET", &format!("/v2/keys/_etcd/mod/lock/{name}?sorted=true"), "");
     let nodes = listed.json()["node"]["nodes"].as_array().cloned();
@@ -21,13 +21,13 @@ fn acquired_index(response: &HttpResponse) -> u64 {
     response.body.parse().unwrap()
 }
 
-/// A connection on which a lock is waited for; its place is there already.
+/// Opens a connection that waits for the lock, and returns once it is queued.
 fn waiter(server: &Server, form: &str) -> Client {
     let before = queue_indexes(server, "l").len();
     let mut client = server.client();
     let head = format!("POST {LOCK}?{form} HTTP/1.1\r\nHost: test\r\nContent-Length: 0\r\n\r\n");
     client.send(head.as_bytes());
-    wait_until("a place in the queue", || {
+    wait_until("a queue entry", || {
         (queue_indexes(server, "l").len() > before).then_some(())
     });
     client
@@ -121,7 +121,7 @@ fn disconnected_waiter_leaves_queue() {
     let first = waiter(&server, "ttl=100");
     let mut second = waiter(&server, "ttl=100");
     drop(first);
-    wait_until("the end of the place", || {
+    wait_until("removal of the queue entry", || {
         (queue_indexes(&server, "l").len() == 2).then_some(())
     });
     assert_eq!(
@@ -131,7 +131,7 @@ fn disconnected_waiter_leaves_queue() {
         200
     );
     let next = acquired_index(&second.response(false));
-    // The lock stays when the connection that it was waited for on goes.
+    // An acquired lock survives its holder's disconnect.
     drop(second);
     assert_eq!(
         server.request("GET", &format!("{LOCK}?field=index"), "").body,
@@ -145,8 +145,8 @@ fn queue_entry_is_renewed_while_waiting() {
     let holder = acquired_index(&server.request("POST", LOCK, "ttl=100"));
     let mut client = waiter(&server, "ttl=1&value=patient");
     let started = Instant::now();
-    // Two lives and more: without renewals the place were gone.
-    wait_until("a while", || {
+    // Wait more than two TTLs; without renewals the entry would have expired.
+    wait_until("two TTLs to pass", || {
         assert_eq!(queue_indexes(&server, "l").len(), 2);
         (started.elapsed() > Duration::from_millis(2_500)).then_some(())
     });
@@ -157,7 +157,7 @@ fn queue_entry_is_renewed_while_waiting() {
         200
     );
     acquired_index(&client.response(false));
-    wait_until("the end of the lock by its time to live", || {
+    wait_until("lock expiry", || {
         queue_indexes(&server, "l").is_empty().then_some(())
     });
 }
@@ -210,7 +210,10 @@ fn shutdown_fails_pending_lock_requests() {
     let started = Instant::now();
     server.start_shutdown();
     assert_eq!(client.response(false).status, 500);
-    assert!(started.elapsed() < Duration::from_secs(4), "not by force");
+    assert!(
+        started.elapsed() < Duration::from_secs(4),
+        "before the drain timeout"
+    );
 }
 
 #[test]
@@ -222,7 +225,7 @@ fn lock_with_zero_ttl_never_expires() {
     let entry = &listed["node"]["nodes"][0];
     assert_eq!(entry["value"], "me", "{listed}");
     assert!(entry["ttl"].is_null(), "{listed}");
-    // Clients that remember both the index and the value send both.
+    // Some clients send both `index` and `value`.
     let renewed = server.request("PUT", LOCK, &format!("ttl=100&index={index}&value=me"));
     assert_eq!(renewed.status, 200, "{renewed:?}");
     assert!(server.request("GET", queue, "").json()["node"]["nodes"][0]["ttl"].is_i64());
@@ -283,14 +286,14 @@ fn leader_holds_leadership_until_it_resigns() {
     assert_eq!(
         acquired_index(&server.request("PUT", &leader, "ttl=100&name=one")),
         first,
-        "leads already"
+        "already the leader"
     );
     let mut client = server.client();
     client.send(
         format!("PUT {leader}?ttl=100&name=two HTTP/1.1\r\nHost: test\r\nContent-Length: 0\r\n\r\n")
             .as_bytes(),
     );
-    wait_until("the other's place", || {
+    wait_until("the second candidate's queue entry", || {
         (queue_indexes(&server, "team/a%20b").len() == 2).then_some(())
     });
     assert_eq!(server.request("GET", &leader, "").body, "one");
@@ -305,6 +308,6 @@ fn leader_holds_leadership_until_it_resigns() {
             .request("GET", "/mod/v2/lock/team/a%20b?field=value", "")
             .body,
         "two",
-        "it is a lock"
+        "the election is backed by a lock"
     );
 }

@@ -1,6 +1,6 @@
-//! A node in this process, spoken to over its sockets.
+//! Integration tests against an in-process node, over real sockets.
 #![forbid(unsafe_code)]
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on says so by a panic")]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod admin;
 mod client;

@@ -1,4 +1,4 @@
-//! The URL surface beside the keys.
+//! Tests for the routes other than `/v2/keys`.
 
 use crate::client::Server;
 

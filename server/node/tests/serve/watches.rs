@@ -1,4 +1,4 @@
-//! Long polls and streams.
+//! v2 watch tests: long polls and streams.
 
 use crate::client::{Client, Server, wait_until};
 
@@ -28,7 +28,11 @@ fn long_poll_sends_headers_immediately_then_one_event() {
     );
     assert!(poll.event().is_none());
     let again = poll.request("GET", "/v2/keys/w", "");
-    assert_eq!(again.json()["node"]["value"], "unseen", "the connection goes on");
+    assert_eq!(
+        again.json()["node"]["value"],
+        "unseen",
+        "the connection is reusable"
+    );
 }
 
 #[test]
@@ -75,7 +79,7 @@ fn idle_watch_receives_progress_notifications() {
     let before = std::iter::from_fn(|| stream.event()).take_while(|event| *event != last);
     let events: Vec<_> = before.filter(|event| event["action"] != "progress").collect();
     assert_eq!(events, [seen]);
-    assert_eq!(stream.event(), Some(last), "it goes on");
+    assert_eq!(stream.event(), Some(last), "progress notifications repeat");
 }
 
 #[test]
@@ -134,7 +138,7 @@ fn client_disconnect_closes_watch() {
         .collect();
     assert_eq!(watchers(&server), Some(10));
     drop(polls);
-    wait_until("the end of the watches", || {
+    wait_until("the watches to close", || {
         (watchers(&server) == Some(0)).then_some(())
     });
 }
@@ -146,7 +150,7 @@ fn unread_stream_is_closed() {
     stream.head();
     let form = format!("value={}", "x".repeat(1 << 18));
     let mut client = server.client();
-    // Each event takes half a megabyte. The store keeps 128 MiB for slow readers; the watch must be gone soon after.
+    // Each event is 512 KiB. The slow-reader backlog holds 128 MiB, and the watch must close soon after it fills.
     let ended = (0..400).any(|_| {
         client.request("PUT", "/v2/keys/big", &form);
         client.request("GET", "/v2/stats/store", "").json()["watchers"] == 0

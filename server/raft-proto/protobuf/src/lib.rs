@@ -1,29 +1,29 @@
-//! `raft` (raft-rs 0.7) measures, writes and reads its messages through the crate `protobuf` 2, whatever codec they have.
-//! This is all that it calls there, done by prost, which makes the messages.
+//! A prost-based stand-in for `protobuf` 2. raft-rs 0.7 uses that crate to size, encode and decode messages
+//! with any codec; only the parts it calls are provided.
 #![forbid(unsafe_code)]
 
 use thiserror::Error;
 
-/// Bytes that are no message.
+/// A protobuf decoding error.
 #[derive(Debug, Error)]
 #[error(transparent)]
 pub struct ProtobufError(#[from] prost::DecodeError);
 
-/// A message that can be measured, written and read.
+/// The subset of `protobuf::Message` that raft-rs uses.
 pub trait Message {
-    /// How many bytes it has.
+    /// The encoded size in bytes.
     fn compute_size(&self) -> u32;
 
-    /// Its bytes.
+    /// Encodes the message.
     ///
     /// # Errors
-    /// Never; `raft` expects that it could.
+    /// Never fails; raft-rs expects a `Result`.
     fn write_to_bytes(&self) -> Result<Vec<u8>, ProtobufError>;
 
-    /// Adds what `bytes` say.
+    /// Decodes `bytes` and merges them into this message.
     ///
     /// # Errors
-    /// When they are no message of this type.
+    /// The bytes are not a valid message of this type.
     fn merge_from_bytes(&mut self, bytes: &[u8]) -> Result<(), ProtobufError>;
 }
 

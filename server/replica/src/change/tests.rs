@@ -1,11 +1,11 @@
-//! Each refusal, and entries through their bytes.
+//! Tests for each validation error, and for entry encoding round trips.
 
 use super::{ConfEntry, LeaderView, MAX_MEMBERS, check, decode, encode, leave_joint, membership_change};
 use crate::entry::Origin;
 use crate::error::ChangeError;
 use crate::members::{Change, Member, Membership};
 
-/// Voters 1 to 3, learner 4, and 9, which left.
+/// Voters 1 to 3, learner 4, and removed member 9.
 fn membership() -> Membership {
     let mut membership = Membership::bootstrap(&[1, 2, 3]);
     membership.members.insert(4, Member::with_id(4));
@@ -15,7 +15,7 @@ fn membership() -> Membership {
     membership
 }
 
-/// Led by 1, whose log has 1000 entries; the learner has `caught_up` of them.
+/// Validates a change on leader 1, whose log has 1000 entries; the learner has `caught_up` of them.
 fn validate(change: &Change, membership: &Membership, up: &[u64], caught_up: u64) -> Result<(), ChangeError> {
     let view = LeaderView {
         membership,
@@ -97,7 +97,7 @@ fn validates_promotions() {
     assert_eq!(validate(&promote(7), &membership(), &[1, 2, 3], 1_000), unknown);
     let removed = Err(ChangeError::Removed { id: 9 });
     assert_eq!(validate(&promote(9), &membership(), &[1, 2, 3], 1_000), removed);
-    // Four voters need three.
+    // Only one of the three current voters is up, so there is no quorum.
     let risk = Err(ChangeError::QuorumAtRisk { up: 1, needed: 2 });
     assert_eq!(validate(&promote(4), &membership(), &[1, 4], 1_000), risk);
 }
@@ -107,7 +107,7 @@ fn validates_removals() {
     let remove = |id| Change::Remove { id };
     assert_eq!(validate(&remove(3), &membership(), &[1, 2], 0), Ok(()));
     assert_eq!(validate(&remove(4), &membership(), &[1], 0), Ok(()));
-    // Two of the two that would be left are needed, and one of them is down.
+    // Both remaining voters would be needed for a quorum, and one is down.
     let risk = Err(ChangeError::QuorumAtRisk { up: 1, needed: 2 });
     assert_eq!(validate(&remove(2), &membership(), &[1, 2], 0), risk);
     assert_eq!(

@@ -1,12 +1,12 @@
-//! The bytes of members, changes and rosters: numbers in big-endian order, lists behind their length. A later version
-//! begins with another number.
+//! Binary encoding of members, changes and memberships: a version byte, then big-endian integers and
+//! length-prefixed lists.
 
 use super::{Change, MAX_NAME_BYTES, MAX_URL_BYTES, MAX_URLS, Member, Membership};
 use std::collections::BTreeSet;
 
 const VERSION: u8 = 1;
 
-/// More ids than any cluster has or ever had; a longer list is damage.
+/// More IDs than any cluster will ever have; a longer list indicates corruption.
 const MAX_IDS: u64 = 1 << 20;
 
 fn put_u64(out: &mut Vec<u8>, number: u64) {

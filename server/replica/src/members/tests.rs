@@ -1,4 +1,4 @@
-//! Rosters through their bytes, and what is not a roster.
+//! Tests of membership encoding and validation.
 
 use super::{Change, Member, Membership};
 
@@ -44,7 +44,7 @@ fn corrupt_encoding_is_rejected() {
     for at in 0..bytes.len() {
         let mut damaged = bytes.clone();
         damaged[at] = 0xff;
-        // Some of them are other sound rosters; none may end the process.
+        // Some mutations decode to a different valid membership; none may panic.
         drop(Membership::decode(&damaged));
     }
 }

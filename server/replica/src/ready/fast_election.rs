@@ -1,35 +1,37 @@
-//! A leader whose process is gone: its followers look for the next one at once, not after the time-out of a silent leader.
+//! Fast election: when the leader's process dies, followers campaign immediately instead of waiting for the
+//! election timeout.
 //!
-//! Each voter has turns of its own, so that two hardly stand at the same time, and stands by pre-votes only: a member that takes
-//! a living leader for gone is refused by all that still hear it.
+//! Each voter has its own time slots, so two rarely campaign at once. Campaigns always use pre-vote: a member
+//! that wrongly considers the leader dead is rejected by all members that still hear from it.
 
 use crate::election;
 use crate::input::Millis;
 use crate::ready::Consensus;
 use raft::StateRole;
 
-/// From the news to the first turn. The others hear it at about the same time; who has not yet holds on to the old leader.
+/// Delay from detecting the leader's death to the first campaign slot. Peers detect it at about the same
+/// time, and keep following the old leader until they do.
 const FIRST_CAMPAIGN_DELAY_MS: Millis = 20;
-/// One turn: an election takes less between members that are well. Where one has come to nothing, turns take twice as long.
+/// Length of a campaign slot; an election among healthy members takes less. It doubles after each failed election.
 const CAMPAIGN_SLOT_MS: Millis = 50;
-/// Each stands so often at most. Then the usual time-outs count, which none of this changes.
+/// Maximum fast campaigns per member. After that only the regular election timeouts apply, which are unaffected.
 const MAX_CAMPAIGNS: u32 = 5;
 
-/// The office of a leader that is gone.
+/// The campaign schedule after the leader's process has died.
 pub(super) struct FastElection {
     term: u64,
-    /// This member's place among those that may stand, and how many they are.
+    /// This member's rank among the remaining voters, and their count.
     rank: u64,
     voters: u64,
-    /// How long a turn takes.
+    /// Length of a campaign slot.
     slot_ms: Millis,
-    /// This member's next turn, and how many are left.
+    /// The time of this member's next campaign, and its remaining attempts.
     next_campaign_at: Millis,
     attempts_left: u32,
 }
 
 impl Consensus {
-    /// The process of another member is gone. If it led, nobody does now.
+    /// Handles the death of a peer's process. If it was the leader, clears the leader and schedules a fast election.
     pub(crate) fn on_peer_down(&mut self, peer: u64, now: Millis) {
         let raft = &mut self.node.raft;
         if raft.state != StateRole::Follower || raft.leader_id != peer || peer == 0 {
@@ -50,14 +52,14 @@ impl Consensus {
         });
     }
 
-    /// When this member stands for election next without being asked by anything else.
+    /// The time of this member's next scheduled fast campaign.
     pub(crate) fn next_campaign_at(&self) -> Option<Millis> {
         self.fast_election
             .as_ref()
             .map(|schedule| schedule.next_campaign_at)
     }
 
-    /// Stands for election if the office is still free and it is this member's turn.
+    /// Campaigns if there is still no leader and this member's slot has come.
     pub(crate) fn campaign_if_due(&mut self, now: Millis) {
         let raft = &self.node.raft;
         let (term, has_leader) = (raft.term, raft.leader_id != 0);
@@ -69,7 +71,7 @@ impl Consensus {
             return;
         };
         if schedule.term != term {
-            // Somebody stands in earnest: there is time to win, and only then another turn.
+            // A candidate has passed pre-vote: give it time to win before campaigning again.
             schedule.term = term;
             schedule.slot_ms *= 2;
             schedule.next_campaign_at = now + (schedule.voters + schedule.rank) * schedule.slot_ms;
@@ -80,7 +82,7 @@ impl Consensus {
                 && self.node.raft.promotable()
                 && let Err(error) = self.node.campaign()
             {
-                tracing::debug!(%error, "no campaign");
+                tracing::debug!(%error, "cannot campaign");
             }
             self.pin_election_timeout();
         }

@@ -1,4 +1,5 @@
-//! The membership as Raft has it: what changes of it are possible, what a committed one does, and who leads after it.
+//! Membership changes at the Raft level: preconditions, applying a committed change, and the resulting
+//! leadership transfer.
 
 use crate::change::ConfEntry;
 use crate::error::ChangeError;
@@ -7,8 +8,9 @@ use crate::ready::Consensus;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2};
 
 impl Consensus {
-    /// Whether those that left may be told so: this member leads, and every voter knows durably that they left. One that
-    /// does not, and has the longest log, needs them to win an election.
+    /// Whether removed members may be notified: this member is the leader and every voter has durably
+    /// committed the removal. A voter that has not, but has the longest log, needs their votes to win an
+    /// election.
     pub(crate) fn may_notify_removed(&self) -> bool {
         let has_committed = |id: &u64| {
             let progress = self.node.raft.prs().get(*id);
@@ -20,7 +22,7 @@ impl Consensus {
             && self.membership.voters.iter().all(has_committed)
     }
 
-    /// Whether a membership change may be proposed now; Raft would put an empty entry in its place otherwise.
+    /// Checks that a membership change can be proposed now; otherwise Raft would replace it with an empty entry.
     pub(crate) fn may_change(&self, applied: u64) -> Result<(), ChangeError> {
         let status = self.status(applied);
         if !self.is_leader() {
@@ -37,7 +39,7 @@ impl Consensus {
         Ok(())
     }
 
-    /// How far a member's durable log is known to agree with this leader's.
+    /// A member's match index, as tracked by this leader.
     pub(crate) fn matched(&self, id: u64) -> u64 {
         let progress = self.node.raft.prs().get(id);
         progress.map_or(0, |progress| progress.matched)
@@ -52,7 +54,7 @@ impl Consensus {
             } => (Some(*change), raft, before),
         };
         if self.membership.is_empty() {
-            // This member joins. What was before it does not concern it.
+            // This member is joining; ignore changes that precede its own addition.
             let own = self.node.raft.id;
             let before = before.filter(|before| !before.contains(own) && !before.removed.contains(&own));
             let Some(before) = before.filter(|_| adds_self(change.as_ref(), own)) else {
@@ -61,7 +63,7 @@ impl Consensus {
             self.init_configuration(&before)?;
             self.membership = *before;
         } else if change.is_none() && !self.membership.is_joint() {
-            // A second leader has ended the joint state as well.
+            // Duplicate: a second leader also proposed leaving joint consensus.
             return Ok(());
         }
         let conf = self.node.apply_conf_change(&raft)?;
@@ -74,8 +76,8 @@ impl Consensus {
         Ok(())
     }
 
-    /// Gives Raft, which knows of nobody, the membership that this member is about to be added to: one change at a time, for
-    /// that is how raft-rs starts from nothing.
+    /// Initializes Raft's empty configuration with the membership that this member is joining. Adds one
+    /// member at a time, as raft-rs requires when starting empty.
     fn init_configuration(&mut self, before: &Membership) -> Result<(), raft::Error> {
         let voters = before.voters.iter().map(|id| (ConfChangeType::AddNode, *id));
         let learners = before.learners.iter();
@@ -92,8 +94,8 @@ impl Consensus {
         Ok(())
     }
 
-    /// A leader that has left hands on to the voter that has most of the log. raft-rs would let it lead on, and panic when
-    /// its next write is durable.
+    /// A removed leader steps down and transfers leadership to the most up-to-date voter. raft-rs would keep
+    /// it as leader and panic when its next write becomes durable.
     fn step_down(&mut self) {
         let (own, term) = (self.node.raft.id, self.node.raft.term);
         if !self.is_leader() || self.membership.is_voter(own) {
@@ -105,8 +107,8 @@ impl Consensus {
         self.node.raft.become_follower(term, 0);
     }
 
-    /// Whether this leader is about to apply its own removal. What it appended behind that would be in no other log, and
-    /// with it it could not vote for anybody.
+    /// Whether this leader is about to apply its own removal. Entries appended after that would be in no
+    /// other log, and would prevent it from voting for any candidate.
     pub(super) fn is_leaving(&self) -> bool {
         let (raft, own) = (&self.node.raft, self.node.raft.id);
         let is_outgoing = self.membership.is_joint() && !self.membership.voters.contains(&own);
@@ -114,7 +116,7 @@ impl Consensus {
             && (is_outgoing || raft.has_pending_conf() && self.log().removes(own, raft.raft_log.applied))
     }
 
-    /// The other voter whose log agrees the furthest with this leader's.
+    /// The other voter with the highest match index.
     pub(crate) fn most_up_to_date_voter(&self) -> Option<u64> {
         let others = self
             .membership
@@ -126,20 +128,20 @@ impl Consensus {
             .max_by_key(|id| (self.matched(*id), u64::MAX - *id))
     }
 
-    /// Hands the leadership on, as far as Raft can.
+    /// Starts a best-effort leadership transfer.
     pub(crate) fn transfer(&mut self, to: Option<u64>) {
         let candidate = to
             .filter(|id| self.membership.voters.contains(id))
             .or(self.most_up_to_date_voter().filter(|_| to.is_none()));
         match candidate {
             Some(next) if self.is_leader() => self.node.transfer_leader(next),
-            Some(_) | None => tracing::debug!(?to, "the leadership is not handed on"),
+            Some(_) | None => tracing::debug!(?to, "leadership transfer skipped"),
         }
         self.pin_election_timeout();
     }
 }
 
-/// Whether the change adds this very member.
+/// Whether the change adds this member.
 fn adds_self(change: Option<&Change>, own: u64) -> bool {
     matches!(change, Some(Change::AddLearner(member)) if member.id == own)
 }

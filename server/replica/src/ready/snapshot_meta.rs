@@ -1,4 +1,4 @@
-//! Where in the log a snapshot message stands, and the membership it tells of.
+//! Extracts the log position and membership from a snapshot message.
 
 use crate::effect::SnapshotMeta;
 use crate::members::Membership;
@@ -11,7 +11,7 @@ pub(crate) fn snapshot_index(message: &Message) -> u64 {
     meta.map_or(0, |meta| meta.index)
 }
 
-/// The mark a snapshot carries; none if its membership is not one. Earlier versions give only Raft's part of it.
+/// A snapshot's metadata, or `None` if its membership is invalid. Older versions send only Raft's `ConfState`.
 pub(crate) fn parse_snapshot_meta(snapshot: &Snapshot) -> Option<SnapshotMeta> {
     let meta = snapshot.metadata.as_ref()?;
     let from_conf = Membership::from_conf_state(meta.conf_state.as_ref()?);

@@ -1,4 +1,4 @@
-//! A member that follows: a snapshot that is being written, and which of its leader's messages it answers.
+//! Follower tests: behaviour while a snapshot is being written, and which appends get a response.
 
 use super::Consensus;
 use crate::config::{Limits, Recovered, ReplicaConfig};
@@ -9,7 +9,7 @@ use raft::eraftpb::{ConfState, Entry, Message, MessageType, Snapshot, SnapshotMe
 
 const VOTERS: [u64; 3] = [1, 2, 3];
 
-/// Member 2 of three.
+/// Creates member 2 of a three-member cluster.
 fn follower() -> Consensus {
     let config = ReplicaConfig {
         id: 2,
@@ -19,10 +19,10 @@ fn follower() -> Consensus {
         limits: Limits::default(),
     };
     let (log, _) = Log::recover(&config.voters, Recovered::default()).expect("an empty log");
-    Consensus::start(&config, log).expect("a sound configuration")
+    Consensus::start(&config, log).expect("a valid configuration")
 }
 
-/// The same with a leader's snapshot at entry 9 given out to be written; the number of that write.
+/// A follower that is writing a leader's snapshot at index 9, and the number of that `Persist`.
 fn follower_installing_snapshot() -> (Consensus, u64) {
     let mut consensus = follower();
     let conf_state = Some(ConfState {
@@ -52,7 +52,7 @@ fn follower_installing_snapshot() -> (Consensus, u64) {
         let issued = ready.persist.filter(|persist| persist.snapshot.is_some());
         number = number.or(issued.map(|persist| persist.number));
     }
-    (consensus, number.expect("the snapshot is given out"))
+    (consensus, number.expect("a Persist carries the snapshot"))
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn a_member_does_not_campaign_before_its_snapshot_is_durable() {
     assert_eq!(consensus.status(9).role, StateRole::PreCandidate);
 }
 
-/// What the member answers to an append of its leader at term 1.
+/// Steps an append from the leader in term 1; returns the index and commit of each response.
 fn append_responses(
     consensus: &mut Consensus,
     index: u64,
@@ -116,7 +116,7 @@ fn commit_only_append_gets_no_response() {
     assert_eq!(append_responses(&mut consensus, 0, vec![entry(1)], 0), [(1, 0)]);
     assert_eq!(append_responses(&mut consensus, 1, Vec::new(), 1), []);
     assert_eq!(consensus.status(1).commit, 1);
-    // A leader that asks once more did not hear the first answer.
+    // A repeated append means that the leader missed the first response.
     assert_eq!(append_responses(&mut consensus, 1, Vec::new(), 1), [(1, 1)]);
     assert_eq!(append_responses(&mut consensus, 1, vec![entry(2)], 1), [(2, 1)]);
 }

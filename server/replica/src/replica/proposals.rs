@@ -1,4 +1,4 @@
-//! Writes on their way into the log: this member's own, and those that others forward.
+//! Proposing writes, both local and forwarded by peers.
 
 use super::{INTERNAL_SEQUENCE, Replica};
 use crate::codec::MAX_ENTRY_BYTES;
@@ -8,11 +8,12 @@ use crate::input::RequestId;
 use berth_store::Command;
 use raft::eraftpb::Entry;
 
-/// Entries proposed in one message: with [`MAX_BATCH_BYTES`] the unit that Raft takes or refuses as a whole.
+/// Maximum entries per proposal message (see also [`MAX_BATCH_BYTES`]). Raft accepts or rejects a message as a whole.
 const MAX_BATCH_ENTRIES: usize = 256;
-/// Bytes proposed in one message, unless a single entry is larger. A forwarded message must pass the peer port's limit.
+/// Maximum bytes per proposal message, unless a single entry is larger. A forwarded message must fit within
+/// the peer port's size limit.
 const MAX_BATCH_BYTES: usize = 1 << 20;
-/// What an entry's own fields add to its command, generously.
+/// Upper estimate of the bytes that an entry's fields add to its command.
 const ENTRY_OVERHEAD: usize = 64;
 
 impl Replica {
@@ -40,7 +41,7 @@ impl Replica {
         self.batch.push(entry);
     }
 
-    /// Takes the writes another member forwards; the time they count from is the leader's.
+    /// Accepts proposals forwarded by a peer and stamps them with the leader's cluster time.
     pub(super) fn handle_forwarded(&mut self, entries: Vec<Entry>) {
         self.sync_leadership();
         for entry in entries {
@@ -71,7 +72,7 @@ impl Replica {
         }
     }
 
-    /// The command with the cluster time it counts from: the leader's now, or 0 until a leader takes it.
+    /// Stamps the command with the current cluster time on the leader, or with 0 on other members.
     pub(super) fn with_cluster_time(&mut self, mut command: Command) -> Command {
         self.sync_leadership();
         command.cluster_ms = match self.leader_term {
@@ -129,7 +130,7 @@ impl Replica {
         }
     }
 
-    /// The sequence of a request that this life of this member took.
+    /// The entry's sequence number, if it is a client request proposed by this incarnation.
     pub(super) fn own_sequence(&self, entry: &Entry) -> Option<u64> {
         let origin = Origin::decode(&entry.context).ok()?;
         let own = origin.incarnation == self.config.incarnation && origin.sequence != INTERNAL_SEQUENCE;

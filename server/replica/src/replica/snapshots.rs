@@ -1,4 +1,4 @@
-//! Snapshots: taken, sent and installed, and the part of the log that they make unneeded.
+//! Taking, sending and installing snapshots, and compacting the log.
 
 use super::Replica;
 use crate::compaction::LogStorage;
@@ -11,12 +11,12 @@ use raft::Storage as _;
 use raft::eraftpb::{Message, MessageType};
 
 impl Replica {
-    /// The bytes of all entries that were applied since the start.
+    /// Total bytes of the entries applied since startup.
     pub fn applied_bytes(&self) -> u64 {
         self.snapshots.total_bytes
     }
 
-    /// The part of them that came while the present snapshot is being written. The log cannot shrink meanwhile.
+    /// Entry bytes applied since the in-progress snapshot started. The log cannot be compacted until it finishes.
     pub fn snapshot_backlog(&self) -> u64 {
         self.snapshots.backlog()
     }
@@ -55,7 +55,7 @@ impl Replica {
         }
     }
 
-    /// The state jumps to a received snapshot, which is durable by now.
+    /// Replaces the state with a received snapshot that is now durable.
     pub(super) fn install(&mut self, meta: &SnapshotMeta, store: Store) {
         if meta.index <= self.applied {
             return;
@@ -91,15 +91,15 @@ impl Replica {
         }
     }
 
-    /// Hands out a snapshot to write when one is due, and another to send when a member lags too far behind.
+    /// Requests a snapshot write when one is due, and prepares a snapshot to send when a member lags too far behind.
     pub(super) fn take_snapshots(&mut self) {
         if self.membership().is_empty() {
-            // A member that joins has nothing yet that a snapshot could start from.
+            // A joining member has no state to snapshot yet.
             return;
         }
         let mut log_in = LogStorage::Memory;
         if self.consensus.is_only_member() {
-            // Only a member that joins could ask for older entries, and it gets a snapshot instead.
+            // Only a joining member could need older entries, and it gets a snapshot instead.
             let unneeded = self.applied.saturating_sub(self.config.limits.catch_up_entries);
             self.consensus.log_mut().compact(unneeded);
             log_in = LogStorage::Files;

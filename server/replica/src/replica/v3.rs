@@ -1,4 +1,4 @@
-//! What a replica does for the v3 API beside applying its commands: renewals and ends of leases.
+//! Renewal and expiry of v3 leases in the replica.
 
 use super::{INTERNAL_SEQUENCE, Replica};
 use crate::entry::{self, Origin};
@@ -7,7 +7,7 @@ use berth_store::{Caller, Command, Kind, V3Command, V3Write};
 use raft::eraftpb::{Entry, Message, MessageType};
 
 impl Replica {
-    /// Begins a round for all reads that have none.
+    /// Starts a ReadIndex round for all queued reads.
     pub(super) fn start_read_round(&mut self) {
         let Some((context, queries)) = self.reads.start_round() else {
             return;
@@ -25,8 +25,8 @@ impl Replica {
         self.step_read_index(round);
     }
 
-    /// Steps a round, this member's own or another's. A leader first answers its questions about leases, and Raft sends the
-    /// answers back with its confirmation.
+    /// Steps a local or forwarded `MsgReadIndex`. The leader first handles its lease queries, and Raft
+    /// returns the TTLs in the response.
     pub(super) fn step_read_index(&mut self, mut round: Message) {
         self.sync_leadership();
         if self.leader_term.is_some()
@@ -43,7 +43,7 @@ impl Replica {
         self.consensus.step(round);
     }
 
-    /// Steps the leader's confirmation of a round.
+    /// Steps the leader's `MsgReadIndexResp`.
     pub(super) fn step_read_index_response(&mut self, mut response: Message) {
         if let [context, ttls] = response.entries.as_slice() {
             self.reads
@@ -53,7 +53,7 @@ impl Replica {
         self.consensus.step(response);
     }
 
-    /// Proposes the end of leases whose time is over; true if there is something new to do.
+    /// Proposes the expiry of overdue leases; returns true if it did.
     pub(super) fn propose_lease_expiry(&mut self) -> bool {
         if self.leader_term.is_none() || self.paused_cluster_time().is_some() {
             return false;
@@ -72,13 +72,13 @@ impl Replica {
         };
         let proposed = self.consensus.propose(vec![entry::encode(origin, &command)]);
         if proposed.is_err() {
-            // None has come since the leases counted as ending.
+            // No ReadIndex round can have been deferred since the leases were marked as expiring.
             drop(self.leases.finish_expiry());
         }
         proposed.is_ok()
     }
 
-    /// A command of v3 was applied, from an entry of this term.
+    /// Updates lease deadlines after applying a v3 command from an entry of `term`.
     pub(super) fn sync_leases(&mut self, write: &V3Write, term: u64) {
         self.sync_leadership();
         let Some(leader_term) = self.leader_term else {
@@ -90,7 +90,7 @@ impl Replica {
                 expired
                     .iter()
                     .for_each(|(id, _)| self.leases.sync_lease(*id, &self.store));
-                // An end that an earlier leader proposed is not the one that rounds wait for.
+                // Deferred rounds wait for this leader's expiry proposal, not for one from a previous leader.
                 if term == leader_term {
                     self.released_rounds.append(&mut self.leases.finish_expiry());
                 }
@@ -104,7 +104,7 @@ impl Replica {
         }
     }
 
-    /// Steps the rounds that waited for an end; true if there were any.
+    /// Steps the ReadIndex rounds that were deferred for a lease expiry; returns true if there were any.
     pub(super) fn release_rounds(&mut self) -> bool {
         let rounds = std::mem::take(&mut self.released_rounds);
         let any = !rounds.is_empty();

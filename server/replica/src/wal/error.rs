@@ -1,8 +1,8 @@
-//! Why the bytes of a log cannot be taken, or must not be written.
+//! WAL errors.
 
 use std::path::{Path, PathBuf};
 
-/// Why the bytes of a log cannot be taken, or must not be written.
+/// Invalid data found while reading the WAL, or rejected before writing it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WalError {
     /// Written by another version of this program.
@@ -10,52 +10,52 @@ pub enum WalError {
     Version {
         /// The file.
         path: PathBuf,
-        /// The version it names.
+        /// The file's format version.
         found: u64,
-        /// The only version that is read.
+        /// The only supported version.
         supported: u64,
     },
-    /// A whole record of a kind (or with flags) that this version does not know.
+    /// An intact record with a type or flags that this version does not support.
     #[error("{} holds at byte {offset} a record of the unknown kind {kind}, written by a newer version", path.display())]
     Record {
         /// The log segment.
         path: PathBuf,
-        /// Where the record begins.
+        /// The record's byte offset.
         offset: u64,
-        /// Its kind.
+        /// The record type.
         kind: u32,
     },
-    /// The bytes are not those that were written.
+    /// The data is corrupt.
     #[error("{} is damaged at byte {offset}: {reason}", path.display())]
     Corrupt {
         /// The file or directory.
         path: PathBuf,
-        /// Where the damage was noticed.
+        /// The byte offset at which the corruption was detected.
         offset: u64,
-        /// What is wrong.
+        /// A description of the corruption.
         reason: &'static str,
     },
-    /// An entry that could not be read back.
+    /// An entry too large to be read back.
     #[error("log entry {index} has {bytes} bytes, more than {limit}")]
     TooLarge {
-        /// Its index.
+        /// The entry's index.
         index: u64,
-        /// Its encoded size.
+        /// The entry's encoded size.
         bytes: usize,
         /// The limit.
         limit: usize,
     },
-    /// Entries that do not follow on what the log holds.
+    /// The entries to append are not contiguous with the log.
     #[error("log entry {found} does not follow on entry {after}")]
     Gap {
         /// The last entry of the log.
         after: u64,
-        /// The first that was to be written.
+        /// The index of the first entry to append.
         found: u64,
     },
 }
 
-/// Damage found in a file.
+/// Creates a corruption error.
 pub(super) fn corrupt(path: &Path, offset: usize, reason: &'static str) -> WalError {
     WalError::Corrupt {
         path: path.to_path_buf(),

@@ -1,42 +1,42 @@
-//! What the log needs of a file system, step by step, so that a simulated disk can fail between any two steps.
+//! The file system operations used by the WAL, fine-grained so that a simulated disk can fail between any two.
 
 use crate::wal::error::WalError;
 use std::fmt::Debug;
 use std::path::{Path, PathBuf};
 
-/// The steps on files that the log is made of. Nothing is durable before the sync that covers it: contents by
-/// [`Files::sync_data`] or [`Files::sync_all`], names by [`Files::sync_dir`]. After an error the state of what was being
-/// written is unknown, and the log must not be used any more.
+/// File operations used by the WAL. Contents are durable only after [`Files::sync_data`] or
+/// [`Files::sync_all`], directory entries only after [`Files::sync_dir`]. After an error the on-disk state is
+/// unknown and the WAL must not be used again.
 pub trait Files {
     /// An open file.
     type File: Debug;
-    /// Why a step failed.
+    /// The error of a failed operation.
     type Error: From<WalError> + std::error::Error + 'static;
 
-    /// What stands in a directory, in the order of names.
+    /// Lists a directory, sorted by name.
     fn list(&self, dir: &Path) -> Result<Vec<PathBuf>, Self::Error>;
-    /// The bytes of a file of at most `limit` bytes; a larger one is an error.
+    /// Reads a file; fails if it is larger than `limit` bytes.
     fn read(&self, path: &Path, limit: u64) -> Result<Vec<u8>, Self::Error>;
-    /// A file that is there.
+    /// Opens an existing file.
     fn open(&self, path: &Path) -> Result<Self::File, Self::Error>;
-    /// A new file; one of that name is emptied.
+    /// Creates a file, truncating it if it exists.
     fn create(&self, path: &Path) -> Result<Self::File, Self::Error>;
-    /// Writes at a place.
+    /// Writes at an offset.
     fn write(&self, file: &Self::File, path: &Path, bytes: &[u8], offset: u64) -> Result<(), Self::Error>;
-    /// Writes a batch of records: the same as [`Files::write`], but for what is counted.
+    /// Writes a batch of records; same as [`Files::write`] except for the metrics it updates.
     fn append(&self, file: &Self::File, path: &Path, bytes: &[u8], offset: u64) -> Result<(), Self::Error>;
-    /// Overwrites a range with zeros, or adds them at the end.
+    /// Fills a range with zeros, extending the file if needed.
     fn write_zeros(&self, file: &Self::File, path: &Path, from: u64, to: u64) -> Result<(), Self::Error>;
-    /// Makes the contents durable, as for every batch.
+    /// Syncs the contents (`fdatasync`); used for every batch.
     fn sync_data(&self, file: &Self::File, path: &Path) -> Result<(), Self::Error>;
-    /// Makes the contents and the size durable.
+    /// Syncs the contents and the size (`fsync`).
     fn sync_all(&self, file: &Self::File, path: &Path) -> Result<(), Self::Error>;
-    /// Gives a file another name; one of that name is replaced.
+    /// Renames a file, replacing any existing target.
     fn rename(&self, from: &Path, to: &Path) -> Result<(), Self::Error>;
-    /// Removes a file if it is there.
+    /// Removes a file if it exists.
     fn remove(&self, path: &Path) -> Result<(), Self::Error>;
-    /// Makes the names in a directory durable.
+    /// Syncs a directory's entries.
     fn sync_dir(&self, dir: &Path) -> Result<(), Self::Error>;
-    /// A number that no earlier segment was made with, and that nobody can guess; not 0.
+    /// Returns a nonzero, unpredictable salt that no earlier segment has used.
     fn salt(&self) -> Result<u64, Self::Error>;
 }

@@ -1,7 +1,7 @@
-//! The durable log: numbered segments of fixed size, written in batches, each with one write and one sync.
+//! The WAL writer: numbered fixed-size segments, written in batches with one write and one sync each.
 //!
-//! Batches never lie across segments, and count whole or not at all. A segment begins with the hard state of its time, so
-//! that older segments can go, and ends with a seal, so that a lost end of an older segment is noticed.
+//! Batches are atomic and never span segments. A segment starts with the current hard state, so that older
+//! segments can be deleted, and ends with a seal record, so that truncation of an older segment is detected.
 
 use crate::codec::{MAX_ENTRY_BYTES, encode_entry};
 use crate::effect::SnapshotMeta;
@@ -15,17 +15,17 @@ use raft::eraftpb::{Entry, HardState};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 
-/// What a batch leaves free at the end of a segment for the seal.
+/// Space reserved at the end of a segment for the seal record.
 const SEAL_BYTES: usize = HEADER_BYTES;
 
-/// What the hard state at the beginning of a segment takes.
+/// Size of the hard state record at the start of a segment.
 const HARD_STATE_BYTES: usize = HEADER_BYTES + 24;
 
-/// Gives the next segment to go on in; where none can be made in time, the write that needs it fails.
+/// Supplies the next preallocated segment; if none can be created in time, the write that needs it fails.
 type SegmentSupplier<'a, F> =
     dyn FnMut() -> Result<SpareSegment<<F as Files>::File>, <F as Files>::Error> + 'a;
 
-/// The log of a member that runs.
+/// The open WAL of a running member.
 #[derive(Debug)]
 pub struct Journal<F: Files> {
     files: F,
@@ -35,7 +35,7 @@ pub struct Journal<F: Files> {
     older: VecDeque<SealedSegment>,
     current: Segment<F::File>,
     hard_state: HardState,
-    /// The index after which the log goes on.
+    /// The last log index.
     last: u64,
     buffer: Vec<u8>,
 }
@@ -43,7 +43,7 @@ pub struct Journal<F: Files> {
 #[derive(Debug)]
 pub(super) struct SealedSegment {
     pub(super) path: PathBuf,
-    /// The largest index it names.
+    /// The highest log index in the segment.
     pub(super) max_index: u64,
 }
 
@@ -52,9 +52,9 @@ pub(super) struct Segment<F> {
     pub(super) path: PathBuf,
     pub(super) file: F,
     pub(super) seed: u32,
-    /// The next batch begins here.
+    /// The offset of the next batch.
     pub(super) offset: usize,
-    /// Durable up to here.
+    /// The offset up to which the segment is synced.
     pub(super) synced: usize,
     pub(super) max_index: u64,
 }
@@ -71,7 +71,7 @@ impl<F> Segment<F> {
         }
     }
 
-    /// No batch is in it yet.
+    /// Whether the segment contains no batch yet.
     fn is_empty(&self) -> bool {
         self.offset == SEGMENT_HEADER_BYTES
     }
@@ -98,17 +98,18 @@ impl<F: Files> Journal<F> {
         }
     }
 
-    /// Whether the present segment has place for half of what fits into one.
+    /// Whether at least half of the current segment is free.
     pub fn is_half_free(&self) -> bool {
         self.current.offset <= self.segment_bytes / 2
     }
 
-    /// Where its segments stand.
+    /// The segment directory.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// Writes one batch: a mark that voids what stood before, entries, the hard state.
+    /// Writes one batch: an optional snapshot record that invalidates all earlier entries, the entries, and
+    /// the hard state.
     pub fn append(
         &mut self,
         next_segment: &mut SegmentSupplier<'_, F>,
@@ -137,8 +138,8 @@ impl<F: Files> Journal<F> {
         Ok(())
     }
 
-    /// Writes records as one batch. Only what is larger than a segment becomes several; the new term and vote are then in
-    /// the first of them and the new commit in the last, so that each beginning of it is a state that can be gone on from.
+    /// Writes records as one batch, splitting it only if it exceeds a segment. The new term and vote then go
+    /// in the first batch and the new commit index in the last, so that every prefix is a recoverable state.
     fn write_records(
         &mut self,
         next_segment: &mut SegmentSupplier<'_, F>,
@@ -221,7 +222,7 @@ impl<F: Files> Journal<F> {
         Ok(())
     }
 
-    /// Goes on in the next segment. All before it is durable then.
+    /// Seals and syncs the current segment, then switches to the next.
     fn roll(&mut self, next_segment: &mut SegmentSupplier<'_, F>) -> Result<(), F::Error> {
         let spare = next_segment()?;
         self.write_to_current(std::iter::once(&Record::seal()))?;
@@ -248,16 +249,16 @@ impl<F: Files> Journal<F> {
         Ok(())
     }
 
-    /// Lets go of the oldest segments as far as they hold only entries below `keep_from` and up to `through`. The entry of an
-    /// snapshot stays with those after it: its term tells whether they belong together.
-    /// The caller gives them to [`remove`] in their order, now or later.
+    /// Releases the oldest segments whose entries are all below `keep_from` and at most `through`. The entry
+    /// at a snapshot's index is retained, because its term shows whether the log matches the snapshot. The
+    /// caller passes the returned paths to [`remove`] in order, now or later.
     pub fn compact(&mut self, through: u64, keep_from: u64) -> Result<Vec<PathBuf>, F::Error> {
         let done = self
             .older
             .iter()
             .take_while(|sealed| sealed.max_index < keep_from && sealed.max_index <= through)
             .count();
-        // The hard state of the segments that go has to stand in the one that stays.
+        // The remaining segment must contain the hard state before older segments are deleted.
         if done == 0 || self.current.is_empty() {
             return Ok(Vec::new());
         }
@@ -266,13 +267,13 @@ impl<F: Files> Journal<F> {
     }
 }
 
-/// Removes the oldest segment for good: after a crash none may be missing between two that are there.
+/// Durably removes the oldest segment, so that a crash cannot leave a gap in the segment sequence.
 pub fn remove<F: Files>(files: &F, dir: &Path, segment: &Path) -> Result<(), F::Error> {
     files.remove(segment)?;
     files.sync_dir(dir)
 }
 
-/// A place in a segment; segments are at most [`MAX_SEGMENT_BYTES`].
+/// Converts a segment offset to `u32`; segments are at most [`MAX_SEGMENT_BYTES`].
 fn offset_u32(offset: usize) -> u32 {
     u32::try_from(offset).unwrap_or(u32::MAX)
 }

@@ -1,4 +1,4 @@
-//! The opening of a log: its segments in order, sorted into sealed ones, the one to go on in, and spares.
+//! Opens the WAL: reads the segments in order and classifies them as sealed, current or preallocated.
 
 use crate::wal::error::corrupt;
 use crate::wal::files::Files;
@@ -9,27 +9,27 @@ use crate::wal::spare::{self, SpareSegment, TEMP_SEGMENT_NAME};
 use std::collections::VecDeque;
 use std::path::Path;
 
-/// A log that was opened.
+/// The result of opening the WAL.
 #[derive(Debug)]
 pub struct OpenedJournal<F: Files> {
-    /// To go on with.
+    /// The WAL, ready for appending.
     pub journal: Journal<F>,
-    /// What it holds.
+    /// The replayed contents.
     pub replay: Replay,
-    /// Segments that are ready to go on in, in this order.
+    /// Preallocated segments, in order of use.
     pub spares: VecDeque<SpareSegment<F::File>>,
-    /// The number of the segment after those.
+    /// The number of the next segment to allocate.
     pub next: u64,
 }
 
-/// Opens the log in its directory. Only a `fresh` member may have none.
+/// Opens the WAL in `dir`. It may be missing only for a new (`fresh`) member.
 pub fn open<F: Files>(
     files: F,
     dir: &Path,
     segment_bytes: u64,
     fresh: bool,
 ) -> Result<OpenedJournal<F>, F::Error> {
-    // What an earlier life left half made.
+    // Remove a partially created segment left by a previous run.
     files.remove(&dir.join(TEMP_SEGMENT_NAME))?;
     let mut reader = Reader::new(&files, dir, segment_bytes);
     reader.read_all(fresh)?;
@@ -48,7 +48,7 @@ pub fn open<F: Files>(
             next + 1,
         ),
     };
-    // Names and bytes that were read may be in the kernel's memory only.
+    // The directory entries and data just read may exist only in the page cache.
     files.sync_all(&current.file, &current.path)?;
     files.sync_dir(dir)?;
     Ok(OpenedJournal {
@@ -98,7 +98,7 @@ impl<'a, F: Files> Reader<'a, F> {
             self.read(number, path)?;
         }
         if before.is_none() && !fresh {
-            return Err(corrupt(self.dir, 0, "the log of this member is gone").into());
+            return Err(corrupt(self.dir, 0, "this member's log is missing").into());
         }
         Ok(())
     }
@@ -113,7 +113,7 @@ impl<'a, F: Files> Reader<'a, F> {
         let file = self.files.open(path)?;
         match &self.current {
             Some(open) if scan.used => {
-                let reason = "the log goes on in the next segment, though this one was not closed";
+                let reason = "the log continues in the next segment, but this one is not sealed";
                 return Err(corrupt(&open.path, open.offset, reason).into());
             }
             Some(_) => {
@@ -147,7 +147,7 @@ impl<'a, F: Files> Reader<'a, F> {
         Ok(())
     }
 
-    /// Clears what an unfinished write left, lest it be taken for records when the log has grown up to it.
+    /// Zeroes the remains of a torn write, so that they are not mistaken for records once the log grows to that offset.
     fn repair(&self, path: &Path, file: &F::File, scan: &Scan<'_>, length: u64) -> Result<(), F::Error> {
         if scan.dirty {
             tracing::warn!(

@@ -1,30 +1,31 @@
-//! One record of the log: a header with two checksums, and data. Checksums begin with the segment's seed and cover the
-//! place, so a record counts only where it was written, in the life of the segment it was written for.
+//! The WAL record format: a header with two checksums, then data. Checksums are seeded per segment and cover
+//! the offset, so a record is valid only at the offset and in the segment instance it was written for.
 
 use crate::effect::SnapshotMeta;
 use raft::eraftpb::HardState;
 
-/// The bytes of a record's header: checksum of the header, checksum of the data, length, synced, kind, flags (4 bytes each), index, term (8 each).
+/// Size of a record header: header checksum, data checksum, length, synced offset, kind, flags (4 bytes
+/// each), index, term (8 each).
 pub const HEADER_BYTES: usize = 40;
 
-/// Records begin at multiples of this, so that a search for one needs to look at few places.
+/// Record alignment, which reduces the offsets to check when searching for a record.
 pub const ALIGN: usize = 8;
 
-/// The last record of a batch; without it the batch was not written whole and counts for nothing.
+/// Flags the last record of a batch; a batch without it is incomplete and is discarded.
 const FLAG_LAST: u32 = 1;
 
 const HARD_STATE_BYTES: usize = 24;
 
-/// What a record says.
+/// The record type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// A log entry.
     Entry,
     /// Term, vote and commit.
     HardState,
-    /// A snapshot took the place of everything before.
+    /// A snapshot replaced all earlier entries.
     Snapshot,
-    /// The segment ends here, whole and durable; the next goes on.
+    /// Marks the segment as complete and durable; the log continues in the next one.
     Seal,
 }
 
@@ -42,18 +43,18 @@ impl Kind {
 /// A record to write.
 #[derive(Debug)]
 pub struct Record {
-    /// What it says.
+    /// The record type.
     pub kind: Kind,
-    /// Of an entry or a mark.
+    /// The log index of an entry or snapshot record.
     pub index: u64,
-    /// Of an entry or a mark.
+    /// The term of an entry or snapshot record.
     pub term: u64,
-    /// What the kind asks for.
+    /// The payload, which depends on the record type.
     pub data: Vec<u8>,
 }
 
 impl Record {
-    /// Term, vote and commit.
+    /// Creates a hard state record: term, vote and commit index.
     pub fn hard_state(state: &HardState) -> Record {
         let mut data = Vec::with_capacity(HARD_STATE_BYTES);
         for number in [state.term, state.vote, state.commit] {
@@ -67,7 +68,7 @@ impl Record {
         }
     }
 
-    /// A snapshot takes the place of everything before.
+    /// Creates a snapshot record, which replaces all earlier entries.
     pub fn snapshot(meta: &SnapshotMeta) -> Record {
         Record {
             kind: Kind::Snapshot,
@@ -77,7 +78,7 @@ impl Record {
         }
     }
 
-    /// The end of a segment.
+    /// Creates the seal record that ends a segment.
     pub fn seal() -> Record {
         Record {
             kind: Kind::Seal,
@@ -87,13 +88,13 @@ impl Record {
         }
     }
 
-    /// Its bytes in the log.
+    /// The record's size on disk.
     pub fn disk_size(&self) -> usize {
         disk_size(self.data.len())
     }
 }
 
-/// The numbers of a hard state record.
+/// Decodes the payload of a hard state record.
 pub(super) fn read_hard_state(data: &[u8]) -> Option<HardState> {
     let whole: &[u8; HARD_STATE_BYTES] = data.try_into().ok()?;
     Some(HardState {
@@ -103,25 +104,25 @@ pub(super) fn read_hard_state(data: &[u8]) -> Option<HardState> {
     })
 }
 
-/// The bytes of a record with data of that length.
+/// The on-disk size of a record with this payload length.
 pub(super) fn disk_size(data: usize) -> usize {
     HEADER_BYTES + data.next_multiple_of(ALIGN)
 }
 
-/// Where a record is put.
+/// A record's position in its segment and batch.
 #[derive(Clone, Copy, Debug)]
 pub struct RecordPosition {
-    /// Of the segment.
+    /// The segment's checksum seed.
     pub seed: u32,
-    /// Where in the segment the record begins.
+    /// The record's offset in the segment.
     pub offset: u32,
-    /// Up to here the segment was durable before the record's batch was written.
+    /// The segment's synced offset before this record's batch was written.
     pub synced: u32,
-    /// Whether the batch ends with it.
+    /// Whether this is the last record of its batch.
     pub last: bool,
 }
 
-/// Adds a record's bytes.
+/// Appends the encoded record to `out`.
 pub fn write(out: &mut Vec<u8>, record: &Record, position: &RecordPosition) {
     let start = out.len();
     let length = u32::try_from(record.data.len()).expect("an entry is bounded far below 4 GiB");
@@ -148,28 +149,28 @@ fn initial_crc(seed: u32, offset: u32) -> u32 {
     crc32c::crc32c_append(seed, &offset.to_le_bytes())
 }
 
-/// The header of a record, once its checksum is found right.
+/// A record header with a verified checksum.
 #[derive(Debug)]
 pub struct Header {
     data_crc: u32,
     length: usize,
-    /// Up to here the segment was durable before the record's batch was written.
+    /// The segment's synced offset before this record's batch was written.
     pub synced: usize,
-    /// The number of its kind.
+    /// The numeric record type.
     pub kind: u32,
     flags: u32,
-    /// Of an entry or a mark.
+    /// The log index of an entry or snapshot record.
     pub index: u64,
-    /// Of an entry or a mark.
+    /// The term of an entry or snapshot record.
     pub term: u64,
 }
 
 impl Header {
-    /// The header at a place of a segment; none where no record begins.
+    /// Parses the header at `offset`; `None` if no record starts there.
     pub fn at(segment: &[u8], seed: u32, offset: usize) -> Option<Header> {
         let bytes = segment.get(offset..offset.checked_add(HEADER_BYTES)?)?;
         let kind = u32_at(bytes, 16)?;
-        // Zeros are no record, whatever their checksum.
+        // Zeroed space is never a record, even if the checksum matches.
         if kind == 0 {
             return None;
         }
@@ -188,7 +189,7 @@ impl Header {
         })
     }
 
-    /// The data that belongs to a header; none when it is not what was written.
+    /// The record's payload; `None` if it is corrupt.
     pub fn data<'a>(&self, segment: &'a [u8], seed: u32, offset: usize) -> Option<&'a [u8]> {
         let start = offset.checked_add(HEADER_BYTES)?;
         let padded = segment.get(start..offset.checked_add(disk_size(self.length))?)?;
@@ -199,12 +200,12 @@ impl Header {
         padded.get(..self.length)
     }
 
-    /// Its bytes in the log.
+    /// The record's size on disk.
     pub fn disk_size(&self) -> usize {
         disk_size(self.length)
     }
 
-    /// What it is and whether it ends a batch; none when a newer version wrote it.
+    /// The record type and whether it ends a batch; `None` if written by a newer version.
     pub fn parse_kind(&self) -> Option<(Kind, bool)> {
         let kind = match self.kind {
             1 => Kind::Entry,
@@ -217,13 +218,13 @@ impl Header {
     }
 }
 
-/// The number at a place.
+/// Reads a little-endian `u32` at an offset.
 pub(super) fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
     let bytes = bytes.get(at..at + 4)?.try_into().ok()?;
     Some(u32::from_le_bytes(bytes))
 }
 
-/// The number at a place.
+/// Reads a little-endian `u64` at an offset.
 pub(super) fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
     let bytes = bytes.get(at..at + 8)?.try_into().ok()?;
     Some(u64::from_le_bytes(bytes))

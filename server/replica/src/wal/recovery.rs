@@ -1,4 +1,4 @@
-//! Puts snapshot and log together: what a member goes on from.
+//! Recovers a member's state from a snapshot and the WAL.
 
 use crate::config::Recovered;
 use crate::effect::SnapshotMeta;
@@ -11,29 +11,31 @@ use crate::wal::spare::SpareSegment;
 use berth_store::Store;
 use std::path::Path;
 
-/// The snapshots of the state beside a log.
+/// The snapshots stored alongside a WAL.
 pub trait SavedSnapshots {
-    /// Why one cannot be read.
+    /// The error for an unreadable snapshot.
     type Error: std::error::Error + 'static;
 
     /// The published snapshots, newest first.
     fn newest_first(&self) -> Vec<Position>;
     /// Reads a snapshot.
     fn load(&self, position: Position) -> Result<(SnapshotMeta, Store), Self::Error>;
-    /// Reads a snapshot that [`Self::load`] has refused with fewer checks, if the member cannot start without it.
+    /// Retries a snapshot that [`Self::load`] rejected, with fewer checks. Used only if the member cannot
+    /// start without it.
     fn salvage(&self, _position: Position) -> Option<(SnapshotMeta, Store)> {
         None
     }
-    /// Puts a snapshot aside that cannot be read, so that it does not count any more.
+    /// Quarantines an unreadable snapshot so that it is no longer used.
     fn quarantine(&self, position: Position) -> Result<(), Self::Error>;
-    /// Whether no older snapshot may take this one's place: it is sound, but nothing for this program.
+    /// Whether the error forbids falling back to an older snapshot: this one is intact but incompatible with
+    /// this program.
     fn is_fatal(error: &Self::Error) -> bool;
 }
 
 type LoadedSnapshot = Option<(SnapshotMeta, Store)>;
 
-/// What a member goes on from: the newest snapshot that can be read, and the part of the log that follows it. The log is
-/// told of a snapshot that it does not know of.
+/// Recovers from the newest readable snapshot and the log entries after it. Appends a snapshot record to the
+/// WAL if it is missing.
 pub fn recover<F: Files, I: SavedSnapshots<Error = F::Error>>(
     journal: &mut Journal<F>,
     next_segment: &mut dyn FnMut() -> Result<SpareSegment<F::File>, F::Error>,
@@ -52,7 +54,7 @@ pub fn recover<F: Files, I: SavedSnapshots<Error = F::Error>>(
     }
     hard_state.commit = hard_state.commit.max(index);
     if hard_state.term < term {
-        // No vote was given in a term that was never made durable.
+        // No vote was cast in a term that was never persisted.
         hard_state.term = term;
         hard_state.vote = 0;
     }

@@ -1,4 +1,4 @@
-//! What the records of a log amount to: entries, the mark they stand on, the newest hard state.
+//! Replays WAL records into entries, their base snapshot position and the latest hard state.
 
 use crate::codec::decode_entry;
 use crate::effect::SnapshotMeta;
@@ -8,28 +8,29 @@ use crate::wal::segment::ScannedRecord;
 use raft::eraftpb::{Entry, HardState};
 use std::path::Path;
 
-/// A log that was read.
+/// The replayed contents of a WAL.
 #[derive(Debug, Default)]
 pub struct Replay {
-    /// Contiguous.
+    /// The log entries, contiguous.
     pub entries: Vec<Entry>,
-    /// Index and term of a received snapshot after which the entries stand.
+    /// Index and term of the received snapshot that precedes the entries.
     pub base: Option<(u64, u64)>,
-    /// The newest.
+    /// The latest hard state.
     pub hard_state: HardState,
 }
 
-/// The part of a log that counts beside a snapshot.
+/// The part of the log that follows a snapshot.
 #[derive(Debug)]
 pub struct LogSuffix {
-    /// Those that follow the snapshot.
+    /// The entries after the snapshot.
     pub entries: Vec<Entry>,
-    /// The log has to be told about the snapshot before it takes further entries: they would not follow on what it holds.
+    /// Whether a snapshot record must be appended before further entries, which would otherwise not be
+    /// contiguous with the WAL.
     pub needs_snapshot_record: bool,
 }
 
 impl Replay {
-    /// The index after which the log goes on.
+    /// The last log index.
     pub fn last(&self) -> u64 {
         let base = self.base.map_or(0, |(index, _)| index);
         self.entries.last().map_or(base, |entry| entry.index)
@@ -40,17 +41,17 @@ impl Replay {
         self.entries.is_empty() && self.base.is_none() && self.hard_state == HardState::default()
     }
 
-    /// Takes the next record.
+    /// Replays the next record.
     pub fn apply(&mut self, path: &Path, scanned: &ScannedRecord<'_>) -> Result<(), WalError> {
         let damaged = |reason| corrupt(path, scanned.offset, reason);
         match scanned.kind {
             Kind::Entry => {
                 let entry = decode_entry(scanned.data).map_err(|_| damaged("the entry cannot be decoded"))?;
                 if (entry.index, entry.term) != (scanned.index, scanned.term) {
-                    return Err(damaged("the entry is not the one its record names"));
+                    return Err(damaged("the entry does not match its record header"));
                 }
                 self.push(entry)
-                    .map_err(|()| damaged("the entry does not follow on those before"))
+                    .map_err(|()| damaged("the entry is not contiguous with the log"))
             }
             Kind::HardState => {
                 let state = record::read_hard_state(scanned.data);
@@ -66,15 +67,15 @@ impl Replay {
         }
     }
 
-    /// Adds an entry; it replaces those from its index on.
+    /// Appends an entry, overwriting the log from its index on.
     fn push(&mut self, entry: Entry) -> Result<(), ()> {
         let first = match (self.entries.first(), self.base) {
-            // Where the log was cut, an entry that was overruled may come first, followed by what overruled it and some
-            // of those before.
+            // A compacted log may start with an entry that was later overwritten, followed by replacement
+            // entries that start at a lower index.
             (Some(first), None) => first.index.min(entry.index.max(1)),
             (Some(first), Some(_)) => first.index,
             (None, Some((index, _))) => index.saturating_add(1),
-            // The log may begin anywhere: what stood before was compacted.
+            // The log may start at any index, since earlier entries were compacted.
             (None, None) => entry.index.max(1),
         };
         if entry.index < first || entry.index > first.saturating_add(self.entries.len() as u64) {
@@ -86,18 +87,18 @@ impl Replay {
         Ok(())
     }
 
-    /// The entries that go on from a snapshot, or from nothing. The error says what does not fit.
+    /// Returns the entries after the snapshot, or all entries if there is none. The error describes the mismatch.
     pub fn suffix_after(&mut self, meta: Option<&SnapshotMeta>) -> Result<LogSuffix, &'static str> {
         let first = self.entries.first().map(|entry| entry.index);
         let Some(meta) = meta else {
             return if self.base.is_none() && first.is_none_or(|first| first == 1) {
                 Ok(self.split_suffix(0))
             } else {
-                Err("the log begins after a snapshot that is not there")
+                Err("the log starts after a missing snapshot")
             };
         };
         if self.base.is_some_and(|(index, _)| index > meta.index) {
-            return Err("the log goes on from a newer snapshot that cannot be read");
+            return Err("the log continues from a newer snapshot that cannot be read");
         }
         let none = LogSuffix {
             entries: Vec::new(),
@@ -115,7 +116,7 @@ impl Replay {
             .and_then(|position| self.entries.get(position));
         match at_snapshot {
             Some(entry) if entry.term == meta.term => Ok(self.split_suffix(meta.index)),
-            // The snapshot was received because this part of the log had been overruled.
+            // The snapshot was received because this part of the log conflicted with the leader's.
             Some(_) => Ok(none),
             None => Err("the log does not reach back to the snapshot"),
         }
@@ -155,7 +156,7 @@ mod tests {
 
     #[test]
     fn compacted_log_may_start_with_overwritten_entries() {
-        // A segment began with entry 10; a new leader overruled 8 and all after; what stood before was compacted.
+        // A segment started at entry 10, a new leader overwrote entries from 8 on, and earlier segments were compacted.
         let cut = [(10, 1), (11, 1), (8, 2), (9, 2), (10, 2)];
         assert_eq!(replay(None, &cut), Some(vec![(8, 2), (9, 2), (10, 2)]));
         let mut kept = Replay {
@@ -168,14 +169,20 @@ mod tests {
                 term,
                 ..Entry::default()
             };
-            kept.push(entry).expect("it follows");
+            kept.push(entry).expect("the entry is contiguous");
         }
         let meta = SnapshotMeta {
             index: 8,
             term: 2,
             ..SnapshotMeta::default()
         };
-        assert_eq!(kept.suffix_after(Some(&meta)).expect("it fits").entries.len(), 1);
+        assert_eq!(
+            kept.suffix_after(Some(&meta))
+                .expect("the log matches the snapshot")
+                .entries
+                .len(),
+            1
+        );
     }
 
     #[test]

@@ -1,10 +1,10 @@
-//! Which snapshots are kept: the newest two, so that should the newest not be readable, the one before it and the log since
-//! then give the same state.
+//! Snapshot retention: the latest two are kept, so that if the latest is unreadable, the previous one plus
+//! the log reproduce the same state.
 
-/// Snapshots kept.
+/// Number of snapshots to retain.
 const RETAINED_SNAPSHOTS: usize = 2;
 
-/// A place in the log: index and term. Later ones are greater.
+/// A log position: index and term. Later positions compare greater.
 pub type Position = (u64, u64);
 
 /// The published snapshots.
@@ -15,7 +15,7 @@ pub struct RetainedSnapshots {
 }
 
 impl RetainedSnapshots {
-    /// Those that were found.
+    /// Creates the list from the snapshots found on disk.
     pub fn new(found: impl IntoIterator<Item = Position>) -> RetainedSnapshots {
         let mut kept: Vec<Position> = found.into_iter().collect();
         kept.sort_unstable();
@@ -27,7 +27,7 @@ impl RetainedSnapshots {
         format!("{index:016x}-{term:016x}")
     }
 
-    /// The place in a snapshot's name; none for other names.
+    /// Parses the log position from a snapshot name; `None` for other names.
     pub fn position(name: &str) -> Option<Position> {
         let (index, term) = name.split_once('-')?;
         if index.len() != 16 || term.len() != 16 {
@@ -39,12 +39,12 @@ impl RetainedSnapshots {
         ))
     }
 
-    /// Whether a snapshot is there.
+    /// Whether a snapshot exists at this position.
     pub fn contains(&self, position: Position) -> bool {
         self.positions.contains(&position)
     }
 
-    /// A snapshot is durable under its name; gives those that are to go.
+    /// Records a snapshot that is durable under its final name; returns the snapshots to delete.
     pub fn publish(&mut self, position: Position) -> Vec<Position> {
         self.positions.push(position);
         self.positions.sort_unstable();
@@ -52,17 +52,17 @@ impl RetainedSnapshots {
         self.positions.drain(..surplus).collect()
     }
 
-    /// A snapshot is there no more.
+    /// Removes a snapshot from the list.
     pub fn remove(&mut self, position: Position) {
         self.positions.retain(|kept| *kept != position);
     }
 
-    /// Newest first.
+    /// The snapshot positions, newest first.
     pub fn newest_first(&self) -> Vec<Position> {
         self.positions.iter().rev().copied().collect()
     }
 
-    /// The log is needed from this index on: that of the older snapshot, or from the beginning when there is only one.
+    /// The first log index to retain: the older snapshot's index, or 0 if there is only one snapshot.
     pub fn keep_from(&self) -> u64 {
         let older = self.positions.len().checked_sub(RETAINED_SNAPSHOTS);
         older.map_or(0, |older| self.positions[older].0)

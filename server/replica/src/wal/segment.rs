@@ -1,21 +1,21 @@
-//! One segment of the log as bytes: its header, and the reading of its records with the judgement of its tail.
+//! The WAL segment format: the header, scanning the records, and telling a torn tail from corruption.
 
 use crate::wal::error::{WalError, corrupt};
 use crate::wal::record::{ALIGN, Header, Kind, u32_at, u64_at};
 use std::path::{Path, PathBuf};
 
-/// The bytes of a segment's header: magic (8 bytes), version, checksum (4 each), number, salt (8 each).
+/// Size of a segment header: magic (8 bytes), version, checksum (4 each), segment number, salt (8 each).
 pub const SEGMENT_HEADER_BYTES: usize = 32;
 
 const MAGIC: &[u8; 8] = b"BERTHLOG";
 
-/// How segments and records are laid out. Another number is refused.
+/// Format version of segments and records. Any other version is rejected.
 pub const SEGMENT_VERSION: u32 = 1;
 
-/// The largest segment that is read. Segments are 16 MiB; only one with an entry larger than a segment grows beyond.
+/// Maximum size of a segment when reading. Segments are 16 MiB, and grow beyond that only to hold a larger entry.
 pub const MAX_SEGMENT_BYTES: u64 = 64 << 20;
 
-/// The header of a segment. The salt is random: no value stored by a client can look like a record of it.
+/// Encodes a segment header. The salt is random, so a client cannot store a value that passes for a record.
 pub fn header(number: u64, salt: u64) -> [u8; SEGMENT_HEADER_BYTES] {
     let mut bytes = [0; SEGMENT_HEADER_BYTES];
     bytes[..8].copy_from_slice(MAGIC);
@@ -27,17 +27,17 @@ pub fn header(number: u64, salt: u64) -> [u8; SEGMENT_HEADER_BYTES] {
     bytes
 }
 
-/// What the checksums of a segment's records begin with.
+/// The seed for the checksums of a segment's records.
 pub fn seed(header: &[u8]) -> u32 {
     crc32c::crc32c(header)
 }
 
-/// Where a segment stands.
+/// The path of a segment.
 pub fn path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{number:016x}.wal"))
 }
 
-/// The number in a segment's name; none for other files.
+/// Parses the segment number from a file name; `None` for other files.
 pub fn number(path: &Path) -> Option<u64> {
     let name = path.file_name()?.to_str()?.strip_suffix(".wal")?;
     u64::from_str_radix(name, 16)
@@ -46,16 +46,16 @@ pub fn number(path: &Path) -> Option<u64> {
         .filter(|number| *number > 0)
 }
 
-/// Whether nothing was ever written to it.
+/// Whether all bytes are zero.
 pub fn is_blank(bytes: &[u8]) -> bool {
-    // Comparing slices takes many bytes at a time.
+    // Comparing slices is faster than comparing byte by byte.
     static ZEROS: [u8; 4096] = [0; 4096];
     bytes
         .chunks(ZEROS.len())
         .all(|chunk| chunk == &ZEROS[..chunk.len()])
 }
 
-/// The seed of a segment, its header being right.
+/// Validates a segment header and returns the checksum seed.
 pub fn check_header(path: &Path, number: u64, bytes: &[u8]) -> Result<u32, WalError> {
     let damaged = |reason| corrupt(path, 0, reason);
     let stored = bytes
@@ -74,43 +74,43 @@ pub fn check_header(path: &Path, number: u64, bytes: &[u8]) -> Result<u32, WalEr
     }
     let salt = u64_at(stored, 24).unwrap_or(0);
     if u64_at(stored, 16) != Some(number) || stored != header(number, salt) {
-        return Err(damaged("the segment header is not the one of this segment"));
+        return Err(damaged("the header does not match this segment"));
     }
     Ok(seed(stored))
 }
 
-/// A record that was found, with its place.
+/// A record read from a segment, with its offset.
 #[derive(Debug)]
 pub struct ScannedRecord<'a> {
-    /// What it says.
+    /// The record type.
     pub kind: Kind,
-    /// Of an entry or a mark.
+    /// The log index of an entry or snapshot record.
     pub index: u64,
-    /// Of an entry or a mark.
+    /// The term of an entry or snapshot record.
     pub term: u64,
-    /// What the kind asks for.
+    /// The payload, which depends on the record type.
     pub data: &'a [u8],
-    /// Where it begins.
+    /// The record's offset in the segment.
     pub offset: usize,
 }
 
-/// What a segment holds.
+/// The result of scanning a segment.
 #[derive(Debug)]
 pub struct Scan<'a> {
-    /// Of whole batches, in order.
+    /// The records of all complete batches, in order.
     pub records: Vec<ScannedRecord<'a>>,
-    /// The whole batches end here.
+    /// The end offset of the last complete batch.
     pub end: usize,
-    /// The segment was closed: the log goes on in the next.
+    /// Whether the segment is sealed, so the log continues in the next one.
     pub sealed: bool,
-    /// Something other than zeros follows.
+    /// Whether nonzero bytes follow the last complete batch.
     pub dirty: bool,
-    /// Some record was ever written, whole or not.
+    /// Whether any record was written, even partially.
     pub used: bool,
 }
 
-/// Reads a segment. What follows the last whole batch is a write that the system did not finish, unless a later record
-/// tells that the place was durable before: that is damage.
+/// Scans a segment. Data after the last complete batch is a torn write, unless a later record shows that this
+/// offset had been synced; then it is corruption.
 pub fn scan<'a>(path: &Path, seed: u32, bytes: &'a [u8]) -> Result<Scan<'a>, WalError> {
     let mut scan = Scan {
         records: Vec::new(),
@@ -166,7 +166,7 @@ fn check_tail(path: &Path, seed: u32, bytes: &[u8], scan: &mut Scan<'_>) -> Resu
                 return Err(corrupt(
                     path,
                     scan.end,
-                    "no valid record, though later records tell that it was durable",
+                    "no valid record, but later records show that this offset was synced",
                 ));
             }
         }

@@ -1,24 +1,24 @@
-//! A segment to go on in: full of zeros but for its header, durable, under its name.
+//! Preallocated WAL segments: zero-filled after the header, synced and renamed to their final name.
 
 use crate::wal::files::Files;
 use crate::wal::segment;
 use std::path::Path;
 
-/// The name under which a segment is filled; it gets its own name when it is whole and durable.
+/// Temporary name of a segment being preallocated; it is renamed once complete and synced.
 pub const TEMP_SEGMENT_NAME: &str = "prepare.tmp";
 
-/// A segment to go on in.
+/// A preallocated segment.
 #[derive(Debug)]
 pub struct SpareSegment<F> {
-    /// Its number, which is its name.
+    /// The segment number, which determines the file name.
     pub number: u64,
     /// The file.
     pub file: F,
-    /// What the checksums of its records begin with.
+    /// The seed for record checksums.
     pub seed: u32,
 }
 
-/// Makes a segment. What a failure leaves goes at once, for it may hold the very space that is missing.
+/// Preallocates a segment. On failure the temporary file is removed immediately, since the disk may be full.
 pub fn preallocate<F: Files>(
     files: &F,
     dir: &Path,

@@ -1,4 +1,4 @@
-//! The planted bugs of the durable half: what is forgotten at writing, what a trusting reader takes, what a crash takes.
+//! Planted storage bugs: incomplete writes, a reader that accepts invalid records, and synced data lost in a crash.
 
 use crate::disk::Disk;
 use crate::model::Model;
@@ -8,7 +8,7 @@ use berth_replica::{Persist, Recovered, SnapshotMeta};
 use std::path::PathBuf;
 
 impl Disk {
-    /// Planted: something of a write is forgotten.
+    /// Planted bug: returns the write with part of it omitted.
     pub(super) fn faulty_write(&self, persist: &Persist) -> Option<Persist> {
         let (mut entries, mut hard_state) = (persist.entries.clone(), persist.hard_state.clone());
         match self.plant {
@@ -39,8 +39,8 @@ impl Disk {
         }
     }
 
-    /// Makes the last unfinished batch of the log whole: its records up to the first that cannot be read, or also those
-    /// whose data is not what was written.
+    /// Rewrites the WAL's torn last batch as a complete one, up to the first unreadable record. With
+    /// `damaged`, corrupt records are included too.
     fn reseal(&mut self, damaged: bool) {
         let mut disk = self.files.0.borrow_mut();
         let segments: Vec<(PathBuf, Vec<u8>)> = disk
@@ -62,20 +62,20 @@ impl Disk {
         }
     }
 
-    /// Something that stands beside the state in all snapshots is another.
+    /// Modifies the metadata of all snapshots.
     pub(crate) fn modify_snapshot_metas(&mut self, change: fn(&mut SnapshotMeta)) {
         self.snapshot_files.snapshot_metas().for_each(change);
         self.model.snapshot_metas().for_each(change);
     }
 
-    /// Everything is gone, and with it the knowledge that it was there.
+    /// Erases the disk and its reference model.
     pub(crate) fn wipe(&mut self) {
         self.files.0.borrow_mut().wipe();
         self.model = Model::default();
         self.initialized = false;
     }
 
-    /// The newest term and vote are forgotten.
+    /// Loses the latest term and vote.
     pub(crate) fn lose_hard_state(&mut self) {
         self.rewrite_wal(|recovered| {
             recovered.hard_state.term = recovered.hard_state.term.saturating_sub(1);
@@ -83,7 +83,7 @@ impl Disk {
         });
     }
 
-    /// The last synced entries are gone, and the commit index with them.
+    /// Loses the last synced entries and lowers the commit index to match.
     pub(crate) fn lose_entries(&mut self, count: usize) {
         self.rewrite_wal(|recovered| {
             recovered
@@ -95,7 +95,7 @@ impl Disk {
         });
     }
 
-    /// Writes the log anew with something changed.
+    /// Rewrites the WAL with a modification applied.
     fn rewrite_wal(&mut self, change: impl FnOnce(&mut Recovered)) {
         let Ok(mut recovered) = self.read() else { return };
         change(&mut recovered);

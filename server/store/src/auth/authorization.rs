@@ -1,4 +1,4 @@
-//! What a client of the v3 API may do.
+//! Authorization of v3 requests.
 
 use super::{Access, Auth, ROOT, User};
 use crate::digest::mix_bytes;
@@ -9,26 +9,27 @@ use berth_mvcc::{Keyspace, Span};
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-/// Who sends a request of the v3 API, as the member that took it found out.
+/// The sender of a v3 request, as authenticated by the member that received it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Caller {
-    /// Somebody without credentials.
+    /// An unauthenticated client.
     Anonymous,
     /// The store itself, or a host of its cluster.
     Cluster,
-    /// The owner of a certificate with this common name.
+    /// A client authenticated by a certificate with this common name.
     Certified(String),
-    /// A user who has proved a password.
+    /// A user authenticated by password.
     LoggedIn {
-        /// The name.
+        /// The user name.
         name: String,
-        /// Tells that password from the user's next one, which the member may not have heard of yet.
+        /// A fingerprint of the password hash, to detect a password change that the receiving member had not
+        /// yet applied.
         password_fingerprint: u64,
     },
 }
 
 impl Caller {
-    /// A user who has proved the password that it has now.
+    /// A caller authenticated with the user's current password.
     pub fn logged_in(user: &User) -> Caller {
         Caller::LoggedIn {
             name: user.name.clone(),
@@ -36,7 +37,7 @@ impl Caller {
         }
     }
 
-    /// The name of the user, if it is one.
+    /// The user name, if the caller is a user.
     pub fn name(&self) -> Option<&str> {
         match self {
             Caller::Anonymous | Caller::Cluster => None,
@@ -49,12 +50,12 @@ fn fingerprint_password(user: &User) -> u64 {
     mix_bytes(3, user.hash.as_bytes())
 }
 
-/// The rights of a caller: all, or the permissions of its roles in the order of their first keys.
+/// A caller's permissions: unrestricted (`None`), or those of its roles sorted by start key.
 #[derive(Debug)]
 pub struct CallerPermissions<'a>(Option<Vec<&'a Permission>>);
 
 impl Auth {
-    /// What a caller may do now. While credentials count, v3 has no guests.
+    /// The caller's current permissions. With auth enabled, v3 allows no guest access.
     pub fn caller_permissions(&self, caller: &Caller) -> Result<CallerPermissions<'_>, Error> {
         let user = match caller {
             _ if !self.enabled => return Ok(CallerPermissions(None)),
@@ -86,12 +87,12 @@ impl Auth {
 }
 
 impl CallerPermissions<'_> {
-    /// Lets only those pass who may do everything.
+    /// Requires unrestricted (root) access.
     pub fn check_root(&self) -> Result<(), Error> {
         self.0.as_ref().map_or(Ok(()), |_| Err(Error::PermissionDenied))
     }
 
-    /// Lets a use of keys pass. Permissions that adjoin cover a span together.
+    /// Checks access to a key range. Adjacent permissions can cover a range together.
     pub fn check(&self, span: Span<'_>, access: Access) -> Result<(), Error> {
         let Some(permissions) = &self.0 else { return Ok(()) };
         let only = match access {
@@ -108,7 +109,7 @@ impl CallerPermissions<'_> {
         } else {
             span
         });
-        // All keys from the first one up to this are covered.
+        // The range is covered from its start up to this key.
         let mut covered = Cow::Borrowed(span.key);
         for permission in permissions.iter().filter(applies) {
             if permission.key[..] > covered[..] {
@@ -125,19 +126,20 @@ impl CallerPermissions<'_> {
         Err(Error::PermissionDenied)
     }
 
-    /// Lets a use of a lease pass: who may end it, or hang a key on it, may write all of its keys.
+    /// Checks access to a lease: revoking it or attaching a key requires write access to all its keys.
     pub fn check_lease(&self, id: i64, keyspace: &Keyspace) -> Result<(), Error> {
         let lease = self.0.as_ref().and_then(|_| keyspace.lease(id));
         let mut keys = lease.into_iter().flat_map(|lease| lease.keys());
         keys.try_for_each(|key| self.check(Span::new(key, b""), Access::Write))
     }
 
-    /// Lets a transaction pass if its caller may do all that stands in it, at any depth, whichever list would run.
+    /// Checks that the caller may perform every operation in the transaction, in both branches and at any
+    /// nesting depth.
     pub fn check_txn(&self, txn: &TxnRequest, keyspace: &Keyspace) -> Result<(), Error> {
         if self.0.is_none() {
             return Ok(());
         }
-        // Each lease once: it may have many keys.
+        // Check each lease only once, since it may have many keys.
         let mut leases = BTreeSet::new();
         self.check_keys(txn, &mut leases)?;
         leases
@@ -172,7 +174,7 @@ impl CallerPermissions<'_> {
     }
 }
 
-/// The first key behind a span; none if it has no end.
+/// The exclusive end key of a range; `None` if it is unbounded.
 fn end_of(span: Span<'_>) -> Option<Cow<'_, [u8]>> {
     match span.end {
         [] => Some(Cow::Owned([span.key, b"\0"].concat())),

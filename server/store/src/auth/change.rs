@@ -1,4 +1,4 @@
-//! The changes of users and roles, with etcd's words for what is refused. A refused change has no effect.
+//! v2 changes to users and roles, with etcd's error messages. A rejected change has no effect.
 
 use super::{
     Auth, MAX_AUTH_BYTES, MAX_AUTH_NAME_BYTES, MAX_HASH_BYTES, MAX_PATTERN_BYTES, Permissions, ROOT, Role,
@@ -8,92 +8,94 @@ use crate::apply::{Applied, Store};
 use crate::error::{StoreError, code};
 use std::collections::BTreeSet;
 
-/// What etcd's first change costs more in indexes: the directories in which it keeps users and roles, and the switch.
+/// Extra indexes consumed by the first auth change, for which etcd creates its user and role directories and
+/// the enabled flag.
 const FIRST_CHANGE_EXTRA_INDEXES: u64 = 4;
 
-/// A change of users and roles. Passwords come hashed, with a salt that whoever made the command chose.
+/// A change to users or roles. Passwords are already hashed, with a salt chosen by the proposer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AuthChange {
-    /// Makes a user with roles.
+    /// Creates a user with roles.
     CreateUser {
-        /// The name.
+        /// The user name.
         name: String,
-        /// The hash of the password; without one it is refused.
+        /// The password hash; the change is rejected without one.
         hash: Option<String>,
         /// The roles.
         roles: Vec<String>,
     },
-    /// Makes a user, or gives it another password.
+    /// Creates a user or changes its password.
     PutUser {
-        /// The name.
+        /// The user name.
         name: String,
         /// The hash of the password; a new user needs one.
         hash: Option<String>,
     },
     /// Changes a user.
     UpdateUser {
-        /// The name.
+        /// The user name.
         name: String,
         /// The hash of a new password.
         hash: Option<String>,
         /// Roles to add.
         grant: Vec<String>,
-        /// Roles to take away.
+        /// Roles to revoke.
         revoke: Vec<String>,
     },
     /// Removes a user.
     DeleteUser {
-        /// The name.
+        /// The user name.
         name: String,
     },
-    /// Makes a role.
+    /// Creates a role.
     CreateRole(Role),
     /// Changes a role.
     UpdateRole {
-        /// The name.
+        /// The role name.
         name: String,
         /// Patterns to add.
         grant: Option<Permissions>,
-        /// Patterns to take away.
+        /// Patterns to revoke.
         revoke: Option<Permissions>,
     },
     /// Removes a role.
     DeleteRole {
-        /// The name.
+        /// The role name.
         name: String,
     },
-    /// Makes credentials count.
+    /// Enables authentication.
     Enable,
-    /// Makes them not count.
+    /// Disables authentication.
     Disable,
 }
 
-/// What a change of users and roles came to.
+/// The result of a change to users or roles.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AuthOutcome {
-    /// The user as it is now.
+    /// The user after the change.
     User {
         /// The user.
         user: User,
-        /// It was not there before, and no roles were asked for: etcd answers 201 only then.
+        /// Whether the user is new and no roles were requested; only then does etcd return 201.
         created: bool,
     },
-    /// The role as it is now.
+    /// The role after the change.
     Role {
         /// The role.
         role: Role,
-        /// It was not there before.
+        /// Whether the role is new.
         created: bool,
     },
-    /// There is nothing to show.
+    /// The change has nothing to return.
     Done,
 }
 
-/// Why a change is refused: one of the codes of auth, and what is told.
+/// An auth error code and its message.
 type AuthChangeError = (u16, String);
 
 impl Store {
-    /// Changes users and roles. Like etcd, which keeps them among its nodes, it takes indexes, which nobody sees events of.
+    /// Applies a change to users or roles. As in etcd, which stores them as nodes, it consumes indexes
+    /// without producing visible events.
     pub(crate) fn change_auth(&mut self, change: &AuthChange) -> Result<Applied, StoreError> {
         let mut auth = self.auth.clone();
         let (outcome, indexes) = match auth.change(change) {
@@ -122,7 +124,7 @@ impl Store {
 }
 
 impl Auth {
-    /// Gives the outcome and how many indexes it takes.
+    /// Applies the change; returns the outcome and the number of indexes it consumes.
     fn change(&mut self, change: &AuthChange) -> Result<(AuthOutcome, u64), AuthChangeError> {
         match change {
             AuthChange::CreateUser { name, hash, roles } => {
@@ -294,7 +296,7 @@ impl Auth {
     }
 }
 
-/// A list with more patterns in it, sorted.
+/// Returns the sorted list with the given patterns added.
 fn granted(
     kind: &str,
     list: Option<Vec<String>>,
@@ -309,7 +311,7 @@ fn granted(
     Ok(Some(patterns.into_iter().collect()))
 }
 
-/// A list with fewer patterns in it, sorted; those that are not in it do not matter.
+/// Returns the sorted list with the given patterns removed; patterns not in the list are ignored.
 fn revoked(list: Option<Vec<String>>, less: Option<&[String]>) -> Option<Vec<String>> {
     let mut patterns: BTreeSet<String> = list.into_iter().flatten().collect();
     for pattern in less.into_iter().flatten() {
@@ -318,7 +320,7 @@ fn revoked(list: Option<Vec<String>>, less: Option<&[String]>) -> Option<Vec<Str
     Some(patterns.into_iter().collect())
 }
 
-/// Whether the texts of a user have sizes that are taken.
+/// Whether all of the user's strings have valid lengths.
 pub(super) fn is_valid_user(user: &User) -> bool {
     let roles = user.roles.iter().flatten();
     is_valid_name(&user.name)
@@ -326,7 +328,7 @@ pub(super) fn is_valid_user(user: &User) -> bool {
         && roles.into_iter().all(|role| is_valid_name(role))
 }
 
-/// Whether the texts of a role have sizes that are taken.
+/// Whether the role is not `root` and all its strings have valid lengths.
 pub(super) fn is_valid_role(role: &Role) -> bool {
     let Permissions { read, write } = &role.permissions;
     let mut patterns = read.iter().chain(write).flatten();

@@ -1,9 +1,9 @@
-//! The bytes of changes in the log, and of users and roles in snapshots.
+//! Binary encoding of auth changes in the log, and of users and roles in snapshots.
 
 use super::{Auth, AuthChange, Permissions, Role, User};
 use crate::codec::{CodecError, Reader, Writer};
 
-/// The records of a snapshot: the switch, a user, a role.
+/// Snapshot record tags: the enabled flag, a user, a role.
 pub(crate) const TAG_AUTH: u8 = 6;
 pub(crate) const TAG_USER: u8 = 7;
 pub(crate) const TAG_ROLE: u8 = 8;
@@ -18,7 +18,7 @@ const DELETE_ROLE: u8 = 7;
 const ENABLE: u8 = 8;
 const DISABLE: u8 = 9;
 
-/// Something that may be missing is there.
+/// Flags an optional value as present.
 const PRESENT: u8 = 1;
 
 pub(crate) fn write_change(out: &mut Writer, change: &AuthChange) {
@@ -107,7 +107,7 @@ pub(crate) fn auth_record(auth: &Auth) -> Vec<u8> {
     out.finish()
 }
 
-/// Whether credentials count.
+/// Reads whether authentication is enabled.
 pub(crate) fn read_auth(from: &mut Reader<'_>) -> Result<bool, CodecError> {
     Ok(from.flags(PRESENT)? == PRESENT)
 }
@@ -189,7 +189,7 @@ fn list(out: &mut Writer, texts: &[String]) {
     }
 }
 
-/// A text takes a byte at least, so that a length that was made up ends with the bytes.
+/// Reads a string list. Each string takes at least one byte, so a bogus length fails at the end of the input.
 fn read_list(from: &mut Reader<'_>) -> Result<Vec<String>, CodecError> {
     let length = from.varint()?;
     let mut texts = Vec::new();

@@ -1,4 +1,4 @@
-//! Who may do what, by the examples of etcd's own tests; and the edges of what is kept.
+//! Tests of permissions, using examples from etcd's tests, and of size limits.
 
 use super::{Access, Auth, AuthChange, AuthOutcome, MAX_AUTH_BYTES, MAX_AUTH_NAME_BYTES, Permissions, Role};
 use crate::{Command, Kind, Store, StoreError, code, restore};
@@ -126,7 +126,7 @@ fn only_successful_changes_consume_indexes() {
     change(&mut store, user("root", &[])).expect("a user");
     assert_eq!(store.index(), 5, "the directories and the user");
     change(&mut store, AuthChange::Enable).expect("on");
-    assert_eq!(store.index(), 7, "the guest and the switch");
+    assert_eq!(store.index(), 7, "the guest role and the enabled flag");
     assert!(store.auth().is_enabled() && store.auth().role("guest").is_some());
     let name = "root".to_owned();
     let refused = change(&mut store, AuthChange::DeleteUser { name }).expect_err("on");
@@ -144,7 +144,7 @@ fn store_without_auth_keeps_snapshot_version_1() {
     let mut touched = Store::new();
     change(&mut touched, role("r", &[], &[])).expect("a role");
     let bytes = |store: &Store| store.chunks().flat_map(|(_, chunk)| chunk).collect::<Vec<u8>>();
-    // The version stands behind the length and the tag of the header.
+    // The version byte follows the header's length and tag.
     assert_eq!((bytes(&Store::new())[2], bytes(&touched)[2]), (1, 2));
 }
 
@@ -169,6 +169,6 @@ fn size_limits_are_enforced() {
     }
     assert!(roles > 200 && roles * pattern.len() < MAX_AUTH_BYTES, "{roles}");
     let name = "r0".to_owned();
-    change(&mut store, AuthChange::DeleteRole { name }).expect("room");
-    change(&mut store, role("again", &[&pattern], &[])).expect("room");
+    change(&mut store, AuthChange::DeleteRole { name }).expect("within the limit");
+    change(&mut store, role("again", &[&pattern], &[])).expect("within the limit");
 }

@@ -1,5 +1,5 @@
-//! Users and roles as the v3 API changes and shows them. The table is that of v2; a role has permissions on ranges of v3 keys
-//! beside its patterns of v2 keys.
+//! Users and roles in the v3 API. They are shared with v2; a role has permissions on v3 key ranges in
+//! addition to its v2 key patterns.
 
 use super::{
     Auth, MAX_AUTH_BYTES, MAX_AUTH_NAME_BYTES, Permissions, ROOT, Role, User, accounted_size, change,
@@ -11,53 +11,53 @@ use berth_etcd3::{Error, Message as _};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The hash of a user without a password. No password has it.
+/// The hash stored for a user without a password; it matches no password.
 pub const NO_PASSWORD: &str = "!";
 
-/// A change of users and roles. Passwords come hashed.
+/// A v3 change to users or roles. Passwords are already hashed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum UserChange {
-    /// Makes a user without roles.
+    /// Creates a user without roles.
     AddUser {
-        /// The name.
+        /// The user name.
         name: String,
         /// The hash of the password, or [`NO_PASSWORD`].
         hash: String,
     },
     /// Removes a user.
     DeleteUser(String),
-    /// Gives a user another password.
+    /// Changes a user's password.
     ChangePassword {
-        /// The name.
+        /// The user name.
         name: String,
         /// The hash of the password.
         hash: String,
     },
-    /// Gives a user a role.
+    /// Grants a role to a user.
     GrantRole {
         /// The user.
         user: String,
         /// The role.
         role: String,
     },
-    /// Takes a role from a user.
+    /// Revokes a role from a user.
     RevokeRole {
         /// The user.
         user: String,
         /// The role.
         role: String,
     },
-    /// Makes a role without permissions.
+    /// Creates a role without permissions.
     AddRole(String),
-    /// Removes a role, and takes it from its users.
+    /// Deletes a role and revokes it from all users.
     DeleteRole(String),
-    /// Gives a role a permission, in place of one on the same range.
+    /// Grants a permission to a role, replacing any on the same range.
     GrantPermission(String, Permission),
-    /// Takes from a role the permission on the same range as this one.
+    /// Revokes a role's permission on the given range.
     RevokePermission(String, Permission),
-    /// Makes credentials count, for both APIs.
+    /// Enables authentication for both APIs.
     Enable,
-    /// Makes them not count.
+    /// Disables authentication.
     Disable,
 }
 
@@ -80,24 +80,25 @@ impl UserChange {
 }
 
 impl Store {
-    /// Changes users and roles whoever asks. Only for a state that no log has entries for yet.
+    /// Changes users or roles without authorization. Only for a store that has no log entries yet.
     pub fn change_users(&mut self, change: &UserChange) -> Result<(), Error> {
         self.auth.change_v3(change)
     }
 }
 
 impl Auth {
-    /// How often the v3 API has changed users and roles.
+    /// The auth revision: the number of changes made through the v3 API.
     pub fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// All users as they are stored, by name.
+    /// All stored users, sorted by name.
     pub fn users(&self) -> impl Iterator<Item = &User> {
         self.users.values().map(|user| &**user)
     }
 
-    /// The roles that v3 shows, by name. That of root is among them only when it was added, as in etcd; it counts anyway.
+    /// The role names that v3 lists, sorted. As in etcd, `root` is listed only if it was added explicitly,
+    /// but it works regardless.
     pub fn role_names(&self) -> BTreeSet<&str> {
         self.roles
             .keys()
@@ -113,7 +114,7 @@ impl Auth {
         listed.or_else(bare).ok_or(Error::RoleNotFound)
     }
 
-    /// Makes a change, or none.
+    /// Applies a change atomically.
     pub(crate) fn change_v3(&mut self, change: &UserChange) -> Result<(), Error> {
         let mut auth = self.clone();
         auth.apply_user_change(change)?;
@@ -274,13 +275,13 @@ impl Auth {
         self.permissions.iter()
     }
 
-    /// Restores the revision of a snapshot; `false` if it cannot be a part of one.
+    /// Restores the auth revision from a snapshot; `false` if it is invalid.
     pub(crate) fn restore_revision(&mut self, revision: u64) -> bool {
         self.revision = revision;
         revision == 0 || self.initialized && revision < u64::MAX >> 1
     }
 
-    /// Restores the permissions of a role of a snapshot; `false` if they cannot be a part of one.
+    /// Restores a role's permissions from a snapshot; `false` if the record is invalid.
     pub(crate) fn restore_permissions(&mut self, role: &str, list: Vec<Permission>) -> bool {
         let is_new = !self.permissions.contains_key(role) && (role == ROOT || self.roles.contains_key(role));
         self.set_permissions(role, Some(list));
@@ -288,7 +289,7 @@ impl Auth {
     }
 }
 
-/// What the permissions of a role cost, and their digest.
+/// The accounted size and the digest of a role's permissions.
 fn size_and_digest(role: &str, list: &[Permission]) -> (usize, u64) {
     let start = (
         accounted_size(role),

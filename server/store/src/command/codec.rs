@@ -1,4 +1,4 @@
-//! The bytes of commands.
+//! Binary encoding of commands.
 
 use super::{Command, Condition, Kind, MAX_COMMAND_BYTES, Put};
 use crate::auth::{read_change, write_change};
@@ -6,11 +6,11 @@ use crate::codec::{CodecError, Reader, Writer};
 use crate::transaction::{read_transaction, write_transaction};
 use crate::v3;
 
-/// Says how the rest is laid out. Another number is refused.
+/// The command format version. Any other version is rejected.
 const COMMAND_VERSION: u8 = 1;
 
 impl Command {
-    /// The bytes for the log.
+    /// Encodes the command for the log.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Writer::with_capacity(
             INITIAL_ENCODE_CAPACITY + self.kind.key().map_or(0, |key| key.as_bytes().len()),
@@ -21,7 +21,7 @@ impl Command {
         out.finish()
     }
 
-    /// A command from its bytes. Every input gives a command or an error; nothing is read past the end.
+    /// Decodes a command. Safe on arbitrary input: it returns a command or an error and never reads past the end.
     pub fn decode(bytes: &[u8]) -> Result<Command, CodecError> {
         if bytes.len() > MAX_COMMAND_BYTES {
             return Err(CodecError::TooLarge {
@@ -71,10 +71,11 @@ const FLAG_RECURSIVE: u8 = 8;
 const FLAG_LEASE: u8 = 16;
 const FLAG_PREV_VALUE: u8 = 1;
 
-/// Room for everything but a key of v2 in a command with a small value, so that most encode in one allocation.
+/// Initial buffer capacity, excluding the v2 key; enough for a small value, so that most commands encode in
+/// one allocation.
 const INITIAL_ENCODE_CAPACITY: usize = 256;
 
-/// A kind behind its tag.
+/// Writes an operation's tag and fields.
 pub(crate) fn write_kind(out: &mut Writer, kind: &Kind) {
     match kind {
         Kind::Set(put) => write_put(out, TAG_SET, put),
@@ -112,7 +113,7 @@ pub(crate) fn write_kind(out: &mut Writer, kind: &Kind) {
     }
 }
 
-/// A write of one key that is named in it, behind its tag; no other kind.
+/// Reads a write of one explicit key whose tag has already been read; other tags are rejected.
 pub(crate) fn read_key_write(from: &mut Reader<'_>, tag: u8) -> Result<Kind, CodecError> {
     Ok(match tag {
         TAG_SET => Kind::Set(read_put(from)?),

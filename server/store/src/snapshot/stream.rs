@@ -1,18 +1,18 @@
-//! The records of a snapshot that wait to be cut into chunks.
+//! Buffers snapshot records and splits them into chunks.
 
 use super::CHUNK_BYTES;
 use crate::codec::Writer;
 use crate::digest::mix_bytes;
 
-/// Records, each behind its length.
+/// A buffer of length-prefixed records.
 #[derive(Debug, Default)]
 pub(crate) struct RecordStream {
     bytes: Writer,
-    /// Up to here the bytes have been handed out.
+    /// The number of buffered bytes already returned as chunks.
     consumed: usize,
-    /// Of all records so far.
+    /// A running hash of all records so far.
     hash: u64,
-    /// The last record of [`RecordStream::write`]; kept for its memory.
+    /// Scratch buffer reused by [`RecordStream::write`].
     record: Writer,
 }
 
@@ -38,12 +38,12 @@ impl RecordStream {
         self.hash
     }
 
-    /// Whether a whole chunk waits.
+    /// Whether a full chunk is buffered.
     pub(crate) fn has_chunk(&self) -> bool {
         self.bytes.len() - self.consumed >= CHUNK_BYTES
     }
 
-    /// The next chunk, which is shorter if no more bytes wait.
+    /// Returns the next chunk; it is short if fewer bytes are buffered.
     pub(super) fn take_chunk(&mut self) -> Option<Vec<u8>> {
         let chunk = self.bytes.buffer()[self.consumed..].chunks(CHUNK_BYTES).next()?;
         self.consumed += chunk.len();

@@ -1,4 +1,4 @@
-//! The bytes of v3's commands in the log. A transaction stands there as its protocol buffer.
+//! Binary encoding of v3 commands in the log. Transactions are stored as protobuf.
 
 use super::{TokenKey, V3Command, V3Write};
 use crate::auth::{Caller, UserChange};
@@ -137,7 +137,7 @@ pub(crate) fn read_command(from: &mut Reader<'_>) -> Result<V3Command, CodecErro
         },
         REVOKE => V3Write::Revoke(from.signed()?),
         EXPIRE => {
-            // Each takes bytes, so that a count that was made up ends with them.
+            // Each lease consumes input, so a bogus count fails at the end of the input.
             let leases = (0..from.varint()?).map(|_| Ok((from.signed()?, from.varint()?)));
             V3Write::Expire(leases.collect::<Result<_, CodecError>>()?)
         }

@@ -1,5 +1,5 @@
-//! What v3 adds to a snapshot: a header, the permissions of roles, the held learners, the key for tokens, the leases, the
-//! versions of keys.
+//! The v3 snapshot records: a header, role permissions, manually promoted learners, the token signing key,
+//! leases and key versions.
 
 use super::codec::{read_message, read_token_key};
 use crate::apply::Store;
@@ -17,12 +17,12 @@ const TAG_LEASE: u8 = 13;
 const TAG_VERSION: u8 = 14;
 const TAG_TOKEN_KEY: u8 = 15;
 
-/// Whether a record is one of these.
+/// Whether the tag belongs to a v3 record.
 pub(crate) fn is_record(tag: u8) -> bool {
     (TAG_HEADER..=TAG_TOKEN_KEY).contains(&tag)
 }
 
-/// How far the writing has come.
+/// The position reached in writing the v3 records.
 #[derive(Debug)]
 pub(crate) enum RecordCursor {
     Header,
@@ -31,7 +31,7 @@ pub(crate) enum RecordCursor {
 }
 
 impl RecordCursor {
-    /// Adds some records, and tells how to go on; none after the last.
+    /// Writes some records and returns the position to resume from; `None` when done.
     pub(crate) fn fill(self, store: &Store, records: &mut RecordStream) -> Option<RecordCursor> {
         let keyspace = store.v3();
         match self {
@@ -90,12 +90,12 @@ impl RecordCursor {
     }
 }
 
-/// What was read of these records so far: the keyspace, and the digest that it has to come to.
+/// The v3 keyspace being restored, and its expected digest.
 #[derive(Debug, Default)]
 pub(crate) struct KeyspaceRestorer(Option<(Builder, u64)>);
 
 impl KeyspaceRestorer {
-    /// Takes a record, behind its tag.
+    /// Restores one record whose tag has already been read.
     pub(crate) fn restore_record(
         &mut self,
         tag: u8,
@@ -131,7 +131,7 @@ impl KeyspaceRestorer {
         Ok(())
     }
 
-    /// All records are read: the keyspace goes into the state.
+    /// Installs and verifies the keyspace after the last record.
     pub(crate) fn finish(&mut self, store: &mut Store) -> Result<(), SnapshotError> {
         if let Some((builder, digest)) = self.0.take() {
             store.v3.keyspace = Arc::new(builder.finish());

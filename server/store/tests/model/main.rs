@@ -1,4 +1,5 @@
-//! The store against a naive model: random commands, watches, snapshots in between; every answer must agree.
+//! Property tests of the store against a naive model: random commands, watches and snapshot restores must
+//! give the same results.
 
 #![allow(
     clippy::unwrap_used,
@@ -81,7 +82,7 @@ fn kinds() -> impl Strategy<Value = Kind> {
     ]
 }
 
-/// Writes of a key that they name.
+/// Writes of one explicit key.
 fn single_writes() -> impl Strategy<Value = Kind> {
     prop_oneof![
         6 => puts().prop_map(Kind::Set),
@@ -111,7 +112,7 @@ fn requirements() -> impl Strategy<Value = Requirement> {
     })
 }
 
-/// Writes of a transaction, of which many hang on leases.
+/// Writes for a transaction, many of them attached to leases.
 fn writes() -> impl Strategy<Value = Kind> {
     let near = prop::sample::select(vec!["a", "b", "b/a"]).prop_map(|name| Key::parse(name).unwrap());
     let leases = prop_oneof![
@@ -139,7 +140,7 @@ fn transactions() -> impl Strategy<Value = Kind> {
 }
 
 fn commands() -> impl Strategy<Value = Command> {
-    // Times need not rise: the store's own must not go back.
+    // Command timestamps need not increase, but the store's time must never decrease.
     let kinds = prop_oneof![3 => kinds(), 2 => transactions()];
     (0_u64..20_000, kinds).prop_map(|(cluster_ms, kind)| Command { cluster_ms, kind })
 }
@@ -280,7 +281,7 @@ impl Run {
                 );
             }
             RegisterOutcome::Waiting => assert_eq!(past, []),
-            RegisterOutcome::Cleared { .. } => panic!("the history is not cut so soon"),
+            RegisterOutcome::Cleared { .. } => panic!("the history should not be truncated yet"),
         }
     }
 
@@ -296,7 +297,7 @@ impl Run {
     }
 }
 
-/// Everything, hidden nodes too.
+/// All nodes, including hidden ones.
 fn all(store: &Store, key: &Key) -> Vec<NodeView> {
     let mut nodes = vec![store.view().get(key, true).unwrap()];
     let hidden = Key::parse(format!("{key}/_h")).unwrap();
@@ -306,7 +307,7 @@ fn all(store: &Store, key: &Key) -> Vec<NodeView> {
     nodes
 }
 
-/// How many rows of steps the model is compared on: four times as many with `BERTH_TEST_FULL=1`.
+/// The number of proptest cases; four times as many with `BERTH_TEST_FULL=1`.
 fn cases() -> u32 {
     let is_full = std::env::var_os("BERTH_TEST_FULL").is_some_and(|value| value == "1");
     if is_full { 8_000 } else { 2_000 }

@@ -1,4 +1,4 @@
-//! The same semantics written the obvious way: a nested tree, whole copies, linear scans.
+//! A naive reference model of the store: a nested tree, full copies and linear scans.
 
 use berth_store::{
     Action, Command, Condition, Event, EventNode, Key, Kind, NodeView, Put, Requirement, Transaction, Value,
@@ -18,12 +18,12 @@ pub(crate) struct Entry {
     lease: Option<LeaseRef>,
 }
 
-/// What an entry hangs on.
+/// The lease that an entry is attached to.
 #[derive(Clone, Debug, PartialEq)]
 struct LeaseRef {
-    /// Where the lease is; none once it is gone.
+    /// The lease key's path; `None` once it is removed.
     lease: Option<Vec<String>>,
-    /// The index of the write that made it a lease.
+    /// The index of the write that first attached a key to the lease.
     number: u64,
 }
 
@@ -137,7 +137,7 @@ impl Entry {
         }
     }
 
-    /// Looks at the entry and all below it.
+    /// Visits the entry and all its descendants.
     fn walk<'a>(&'a self, path: &mut Vec<String>, visit: &mut impl FnMut(&[String], &'a Entry)) {
         visit(path, self);
         for (name, child) in &self.children {
@@ -147,7 +147,7 @@ impl Entry {
         }
     }
 
-    /// Gives all that hangs on a lease a new end; that is now if the lease is gone.
+    /// Sets the deadline of all entries attached to a lease, and marks the lease as removed if `is_removed`.
     fn renew(&mut self, lease: &[String], deadline: Option<u64>, is_removed: bool) {
         if let Some(lease_ref) = &mut self.lease
             && lease_ref.lease.as_deref() == Some(lease)
@@ -164,7 +164,7 @@ impl Entry {
 }
 
 impl Naive {
-    /// The events, each with the tree before it.
+    /// Applies a command; returns each event with the tree before it.
     pub(crate) fn apply(&mut self, command: &Command) -> Result<Vec<(Event, Entry)>, ModelError> {
         self.now = self.now.max(command.cluster_ms);
         let Kind::Transaction(transaction) = &command.kind else {
@@ -258,7 +258,7 @@ impl Naive {
         self.next_expiry().map(|((deadline, ..), _)| deadline)
     }
 
-    /// What goes next: first what lost its lease, by the number of that, then what has a time of its own.
+    /// The next entry to expire: first those whose lease has ended, by lease number, then those with their own TTL.
     fn next_expiry(&self) -> Option<((u64, u64, String), Vec<String>)> {
         let mut ends = Vec::new();
         self.root.walk(&mut Vec::new(), &mut |path, entry| {
@@ -272,7 +272,7 @@ impl Naive {
         ends.into_iter().min()
     }
 
-    /// What an entry that hangs on a lease says of it.
+    /// The lease reference of any entry attached to this lease.
     fn find_lease_ref(&self, lease: &[String]) -> Option<LeaseRef> {
         let mut found = None;
         self.root.walk(&mut Vec::new(), &mut |_, entry| {
@@ -299,7 +299,7 @@ impl Naive {
         }
     }
 
-    /// When something ends that is written now, and what it hangs on.
+    /// The deadline and lease of a put applied now.
     fn deadline_and_lease(&self, put: &Put) -> (Option<u64>, Option<LeaseRef>) {
         let Some(lease) = &put.lease else {
             return (put.ttl.map(|ttl| self.now + 1000 * ttl), None);
@@ -487,7 +487,7 @@ impl Naive {
     fn tick(&mut self) -> Vec<(Event, Entry)> {
         let mut expired = Vec::new();
         while let Some(((deadline, number, _), path)) = self.next_expiry() {
-            // What lost its lease is due whatever the time.
+            // An entry whose lease has ended is due regardless of the time.
             if deadline >= self.now && number == u64::MAX {
                 break;
             }
@@ -500,7 +500,7 @@ impl Naive {
     }
 }
 
-/// The refusal of one of several, with its key.
+/// Adds the failing key to a transaction's error.
 fn with_key(key: &Key, (code, cause): ModelError) -> ModelError {
     let key = key.to_string();
     if code != 104 && key.starts_with(&cause) {
@@ -524,12 +524,12 @@ fn compare(condition: &Condition, value: &Value, modified: u64) -> Result<(), Mo
 }
 
 impl NaiveWatch {
-    /// Whether an event in the history is for this watch.
+    /// Whether an event from the history matches this watch.
     pub(crate) fn matches_historical(&self, event: &Event) -> bool {
         self.matches(event, true)
     }
 
-    /// Whether an event is for this watch, given the tree before it.
+    /// Whether a live event matches this watch, given the tree before it.
     pub(crate) fn matches_live(&self, event: &Event, before: &Entry) -> bool {
         self.matches(event, before.find(&self.path).is_ok())
     }

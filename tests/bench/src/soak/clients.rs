@@ -1,4 +1,5 @@
-//! Clients that write, read back before they write again, and delete; keys with a time to live; and a beat for the watches.
+//! Soak clients: writers that verify each key before overwriting or deleting it, a writer of TTL keys, and a
+//! heartbeat key for the watches.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -9,40 +10,39 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use berth_harness::{Response, request_within, until};
 
-/// What they do, for people.
+/// A human-readable description of the workload.
 pub(super) const DESCRIPTION: &str =
     "8 clients with 500 keys each, 200 writes and as many reads a second, 20 keys a second that live for 5 s";
 
 const CLIENTS: u64 = 8;
-/// Keys of a client.
+/// Keys per client.
 const KEYS: usize = 500;
-/// The least time between two writes of a client.
+/// The minimum interval between a client's writes.
 const WRITE_INTERVAL: Duration = Duration::from_millis(40);
-/// The same of keys with a time to live, and that time in seconds.
+/// The interval between writes of TTL keys, and their TTL in seconds.
 const TTL_WRITE_INTERVAL: Duration = Duration::from_millis(50);
 const TTL: u64 = 5;
-/// The same of the key that is watched.
+/// The interval between writes of the watched key.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
-/// An answer that takes longer counts as none.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long the end may take to settle.
+/// Timeout for the final checks to succeed.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 const FORM: [(&str, &str); 1] = [("Content-Type", "application/x-www-form-urlencoded")];
 /// The key that is watched.
 pub(super) const HEARTBEAT_KEY: &str = "/soak/beat";
 
-/// A key of one client, who knows what it holds.
+/// A key owned by one client, with its expected value.
 #[derive(Clone, Default)]
 struct Slot {
-    /// A key whose last write has no answer may change yet: it is given up, and a further one takes its place.
+    /// Incremented to switch to a fresh key after a write with an unknown outcome, since that write may still apply.
     generation: u64,
-    /// What was acknowledged last; nothing before the first write and after a delete.
+    /// The last acknowledged value; `None` before the first write and after a delete.
     value: Option<u64>,
     is_outcome_unknown: bool,
 }
 
-/// All clients.
+/// State and counters shared by all clients.
 pub(super) struct Clients {
     members: Vec<SocketAddr>,
     stop: AtomicBool,
@@ -87,11 +87,11 @@ impl Clients {
         self.lost.load(Ordering::Relaxed)
     }
 
-    /// The counts, for people.
+    /// A human-readable summary of the counters.
     pub(super) fn summary(&self) -> String {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         format!(
-            "{} requests, {} writes acknowledged, {} lost, {} without an answer",
+            "{} requests, {} writes acknowledged, {} lost, {} without a response",
             count(&self.requests),
             count(&self.acknowledged),
             count(&self.lost),
@@ -99,7 +99,7 @@ impl Clients {
         )
     }
 
-    /// One request to a member, and to the next one from then on when it does not answer.
+    /// Sends a request to `member`. If it fails, advances `member` to the next one for later requests.
     fn send(&self, member: &mut usize, method: &str, target: &str, body: &str) -> Option<Response> {
         let address = self.members[*member % self.members.len()];
         self.requests.fetch_add(1, Ordering::Relaxed);
@@ -116,7 +116,7 @@ impl Clients {
         self.acknowledged.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Looks whether a key holds what was acknowledged. False without an answer.
+    /// Checks that a key has its last acknowledged value. Returns false if there was no response.
     fn check(&self, member: &mut usize, key: &str, expected: Option<u64>) -> bool {
         let target = format!("/v2/keys{key}?quorum=true");
         let Some(response) = self.send(member, "GET", &target, "") else {
@@ -129,7 +129,7 @@ impl Clients {
             _ => None,
         };
         if actual != expected {
-            println!("{key} holds {actual:?}, acknowledged was {expected:?}");
+            println!("{key} holds {actual:?}, but the acknowledged value is {expected:?}");
             self.lost.fetch_add(1, Ordering::Relaxed);
         }
         true
@@ -147,7 +147,7 @@ impl Clients {
             let key = |slot: &Slot| format!("/soak/{client}/{at}-{}", slot.generation);
             let slot = &mut slots[at];
             if slot.is_outcome_unknown {
-                // It makes no difference whether that is done.
+                // Best-effort cleanup of the abandoned key.
                 self.send(&mut member, "DELETE", &format!("/v2/keys{}", key(slot)), "");
                 *slot = Slot {
                     generation: slot.generation + 1,
@@ -159,7 +159,7 @@ impl Clients {
                 continue;
             }
             let target = format!("/v2/keys{key}");
-            // Every tenth write of a key that is there removes it.
+            // Every tenth write is a delete, if the key exists.
             let removed = slot.value.is_some() && number % 10 == 0;
             let response = if removed {
                 self.send(&mut member, "DELETE", &target, "")
@@ -179,14 +179,14 @@ impl Clients {
                 None => slot.is_outcome_unknown = true,
             }
         }
-        // What was acknowledged last is looked at, too, once everybody is there again.
+        // Verify the last acknowledged values too, once all members are back.
         for (at, slot) in slots
             .iter()
             .enumerate()
             .filter(|(_, slot)| !slot.is_outcome_unknown)
         {
             let key = format!("/soak/{client}/{at}-{}", slot.generation);
-            until("an answer about a key", SETTLE_TIMEOUT, || {
+            until("the final read of a key", SETTLE_TIMEOUT, || {
                 self.check(&mut member, &key, slot.value).then_some(())
             });
         }
@@ -216,10 +216,10 @@ impl Clients {
         }
     }
 
-    /// All keys with a time to live are gone, at every member.
+    /// Checks that all TTL keys have expired on every member.
     pub(super) fn check_all(&self) -> anyhow::Result<()> {
         for member in 0..self.members.len() {
-            until("the end of the leases", SETTLE_TIMEOUT, || {
+            until("the TTL keys to expire", SETTLE_TIMEOUT, || {
                 let mut member = member;
                 let response = self.send(&mut member, "GET", "/v2/keys/soak/ttl?quorum=true", "")?;
                 let none = response.status == 404 || response.json()["node"]["nodes"].is_null();
@@ -233,18 +233,18 @@ impl Clients {
         Ok(())
     }
 
-    /// Writes the last event for the watches; its index.
+    /// Writes the final event for the watches and returns its index.
     pub(super) fn write_last_heartbeat(&self) -> anyhow::Result<u64> {
         let response = self
             .send(&mut 0, "PUT", &format!("/v2/keys{HEARTBEAT_KEY}"), "value=1")
-            .context("the last write has no answer")?;
+            .context("the last write got no response")?;
         response.json()["node"]["modifiedIndex"]
             .as_u64()
             .context("no index")
     }
 }
 
-/// Waits for the next moment of a steady pace.
+/// Sleeps until the next tick of a fixed interval.
 fn wait_for_tick(next: &mut Instant, interval: Duration) {
     let now = Instant::now();
     if *next > now {

@@ -1,4 +1,4 @@
-//! Watches that stay open for as long as their member runs, and go on with another one then, from where they were.
+//! Long-lived watches that resume from their last index on another member when theirs goes down.
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -14,33 +14,32 @@ use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTime
 
 use crate::soak::clients::HEARTBEAT_KEY;
 
-/// What they do, for people.
+/// A human-readable description of the workload.
 pub(super) const DESCRIPTION: &str = "500 watches of a key that is written every second";
 
 const WATCHES: usize = 500;
-/// A member that takes no watch in this time is left alone for a while.
+/// A member that does not accept a watch within this timeout is skipped for a backoff period.
 const OPEN_TIMEOUT: Duration = Duration::from_millis(500);
 const MEMBER_BACKOFF: Duration = Duration::from_secs(5);
-/// How long the last event may take to reach all.
+/// Timeout for the last event to reach all watches.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A watch.
 #[derive(Default)]
 struct Watch {
     socket: Option<TcpStream>,
     text: String,
-    /// The last index it told of.
+    /// The index of the last event received.
     last_index: u64,
 }
 
-/// All watches.
+/// State and counters shared by all watches.
 pub(super) struct Watches {
     members: Vec<SocketAddr>,
     events: AtomicU64,
     opened: AtomicU64,
     /// The index of the last event, once it is written.
     last: AtomicU64,
-    /// Watches that have seen it.
+    /// The number of watches that have received the final event.
     done: AtomicU64,
 }
 
@@ -60,7 +59,7 @@ impl Watches {
         std::thread::spawn(move || own.watch_loop())
     }
 
-    /// The counts, for people.
+    /// A human-readable summary of the counters.
     pub(super) fn summary(&self) -> String {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         format!(
@@ -81,7 +80,7 @@ impl Watches {
         Ok(())
     }
 
-    /// Until all have seen the last event.
+    /// Runs the watches until all have received the final event.
     fn watch_loop(&self) -> anyhow::Result<()> {
         let epoll = Epoll::new(EpollCreateFlags::empty())?;
         let mut watches: Vec<Watch> = (0..WATCHES).map(|_| Watch::default()).collect();
@@ -92,7 +91,7 @@ impl Watches {
                 if watch.socket.is_some() {
                     continue;
                 }
-                // A socket that is closed is no longer waited for.
+                // Closing a socket removes it from epoll automatically.
                 if let Some(socket) = self.open(watch.last_index, number, &mut backoff_until)? {
                     let events = EpollEvent::new(EpollFlags::EPOLLIN, number as u64);
                     epoll.add(&socket, events)?;
@@ -101,7 +100,7 @@ impl Watches {
                 }
             }
             let ready_count = match epoll.wait(&mut ready, EpollTimeout::from(200_u16)) {
-                // As after a process was stopped and goes on.
+                // This happens, for example, after SIGSTOP and SIGCONT.
                 Err(Errno::EINTR) => 0,
                 waited => waited?,
             };
@@ -109,7 +108,7 @@ impl Watches {
                 let number = usize::try_from(event.data())?;
                 watches
                     .get_mut(number)
-                    .context("a watch that is none")?
+                    .context("unknown watch number")?
                     .read(&self.events)?;
             }
             let last = self.last.load(Ordering::Relaxed);
@@ -121,7 +120,7 @@ impl Watches {
         }
     }
 
-    /// Opens a watch from an index on, at one of the members that take it.
+    /// Opens a watch after `last_index` on the first member that accepts it.
     fn open(
         &self,
         last_index: u64,
@@ -146,7 +145,7 @@ impl Watches {
     }
 }
 
-/// Sends the request and waits for the head of its answer.
+/// Sends the watch request and waits for the response headers.
 fn open_at(address: SocketAddr, last_index: u64) -> anyhow::Result<TcpStream> {
     let mut socket = TcpStream::connect_timeout(&address, OPEN_TIMEOUT)?;
     socket.set_read_timeout(Some(OPEN_TIMEOUT))?;
@@ -173,7 +172,7 @@ fn open_at(address: SocketAddr, last_index: u64) -> anyhow::Result<TcpStream> {
 }
 
 impl Watch {
-    /// Takes what came. A socket that has ended is let go; the next round opens another one.
+    /// Processes the available events. A closed socket is dropped, and the next iteration reconnects.
     fn read(&mut self, events: &AtomicU64) -> anyhow::Result<()> {
         let Some(socket) = &mut self.socket else {
             return Ok(());
@@ -185,7 +184,7 @@ impl Watch {
             Ok(_) | Err(_) => self.socket = None,
         }
         while let Some((line, rest)) = self.text.split_once('\n') {
-            // The sizes of the chunks are lines of their own.
+            // Skip the chunk-size lines of the chunked encoding.
             if line.starts_with('{') {
                 let event: serde_json::Value = serde_json::from_str(line)?;
                 let index = event["node"]["modifiedIndex"]
@@ -193,7 +192,7 @@ impl Watch {
                     .context("no index in an event")?;
                 ensure!(
                     index > self.last_index,
-                    "a watch was told of {index} after {}",
+                    "a watch received index {index} after {}",
                     self.last_index
                 );
                 self.last_index = index;

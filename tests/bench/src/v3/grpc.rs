@@ -1,4 +1,4 @@
-//! Loads that need a client of gRPC: many keys, a list of all, many watchers.
+//! Loads that need a gRPC client: writing many keys, listing all keys, and many watchers.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -19,14 +19,14 @@ use prost::encoding::{DecodeContext, WireType, skip_field};
 
 use super::put;
 
-/// Connections of watchers, the watches on each, and the writes that all of them hear of.
+/// The number of watcher connections, watches per connection, and writes delivered to all of them.
 const WATCHERS: (usize, usize) = (100, 10);
 const WRITES: usize = 2_000;
-/// Writes on their way at a time: to the watched key, and of new keys.
+/// Concurrent writes: to the watched key, and when filling the store.
 const WRITERS: usize = 16;
 const FILLERS: usize = 64;
 const LOAD_TIMEOUT: Duration = Duration::from_secs(300);
-/// The number of the field `events` of a `WatchResponse`.
+/// The protobuf field number of `WatchResponse.events`.
 const EVENTS_FIELD: u32 = 11;
 
 #[derive(Clone)]
@@ -49,14 +49,14 @@ impl Connection {
         Ok(MessageReader::new(response.into_body()))
     }
 
-    /// Writes keys, some at a time.
+    /// Writes keys with limited concurrency.
     async fn write(&self, writes: usize, concurrency: usize, key: fn(usize) -> String) -> anyhow::Result<()> {
         let writers = (0..concurrency).map(async |first| {
             let mut connection = self.clone();
             for number in (first..writes).step_by(concurrency) {
                 let mut response = connection.call("KV/Put", framed(&put(key(number)))).await?;
                 next::<PutResponse>(&mut response).await?;
-                // An answer that is dropped before its end would be cancelled.
+                // Read the response to its end, because dropping it earlier would cancel the call.
                 drop(response.next::<PutResponse>().await);
             }
             anyhow::Ok(())
@@ -66,7 +66,7 @@ impl Connection {
     }
 }
 
-/// Runs a load on this thread. Its connections end with it.
+/// Runs a load on this thread. Its connections close when it returns.
 pub(super) fn block_on<T>(load: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -86,7 +86,7 @@ pub(super) async fn fill(address: SocketAddr, keys: usize) -> anyhow::Result<()>
         .await
 }
 
-/// How many keys a list of all has.
+/// Lists all keys and returns their count.
 pub(super) async fn list(address: SocketAddr) -> anyhow::Result<usize> {
     let all = RangeRequest {
         key: "\0".into(),
@@ -100,7 +100,7 @@ pub(super) async fn list(address: SocketAddr) -> anyhow::Result<usize> {
     Ok(next::<RangeResponse>(&mut response).await?.kvs.len())
 }
 
-/// Events a second that reach the watchers of one key, from the first write to the last event.
+/// Events per second delivered to the watchers of one key, from the first write to the last event.
 pub(super) async fn fan_out(address: SocketAddr) -> anyhow::Result<f64> {
     let create = WatchRequest {
         create_request: Some(WatchCreateRequest {
@@ -118,7 +118,7 @@ pub(super) async fn fan_out(address: SocketAddr) -> anyhow::Result<f64> {
         for _ in 0..WATCHERS.1 {
             ensure!(
                 next::<WatchResponse>(&mut responses).await?.created,
-                "a watch was not made"
+                "a watch was not created"
             );
         }
         readers.push(tokio::spawn(async move {
@@ -129,7 +129,7 @@ pub(super) async fn fan_out(address: SocketAddr) -> anyhow::Result<f64> {
             anyhow::Ok(connection)
         }));
     }
-    // The writer has a thread of its own, so that it does not wait while the readers read.
+    // The writer gets its own thread so that the readers do not delay it.
     let writer = tokio::task::spawn_blocking(move || {
         block_on(async {
             let (writer, started) = (Connection::connect(address).await?, Instant::now());
@@ -144,7 +144,7 @@ pub(super) async fn fan_out(address: SocketAddr) -> anyhow::Result<f64> {
     Ok((WRITES * WATCHERS.0 * WATCHERS.1) as f64 / started.elapsed().as_secs_f64())
 }
 
-/// An answer on a watch whose events are counted and not read, so that the client costs less than the server.
+/// A watch response whose events are counted without decoding, so that the client uses less CPU than the server.
 #[derive(Default)]
 struct EventCount(usize);
 

@@ -1,4 +1,4 @@
-//! The checker against histories written by hand, and against trying every order.
+//! Tests the checker with hand-written histories and against brute force.
 
 use super::{Call, CallResult, Compare, NEVER, Op, RegisterValue, State, Verdict, check};
 use crate::prng::Prng;
@@ -75,7 +75,7 @@ fn an_operation_without_a_return_may_happen_late_or_never_but_not_undo_itself() 
     assert_eq!(check(&undone), Verdict::Violation);
 }
 
-/// Every order, one after the other.
+/// Checks linearizability by trying every order.
 fn brute_force(ops: &[Op], state: State, done: &mut Vec<bool>) -> bool {
     let open = |done: &[bool], at: usize| !done[at];
     if (0..ops.len()).all(|at| done[at] || ops[at].returned_at == NEVER) {
@@ -101,7 +101,7 @@ fn brute_force(ops: &[Op], state: State, done: &mut Vec<bool>) -> bool {
     false
 }
 
-/// A history of a real register: each operation takes effect at one moment within its span.
+/// Generates a linearizable history: each operation takes effect at one instant between its invocation and return.
 fn real_history(prng: &mut Prng) -> Vec<Op> {
     let mut moments: Vec<u64> = (0..prng.between(2, 7)).map(|_| prng.below(60)).collect();
     moments.sort_unstable();
@@ -166,7 +166,7 @@ fn valid_histories_pass_and_verdicts_match_brute_force() {
     for round in 0..3_000 {
         let mut ops = real_history(&mut prng);
         assert_eq!(check(&ops), Verdict::Linearizable, "round {round}: {ops:?}");
-        // Planted: one answer is exchanged for another one's, or one operation is moved in time.
+        // Mutate the history: copy another operation's response, or shift one operation in time.
         let (a, b) = (prng.below(ops.len() as u64), prng.below(ops.len() as u64));
         let [a, b] = [a, b].map(|at| usize::try_from(at).expect("small"));
         if prng.coin() {
@@ -185,5 +185,5 @@ fn valid_histories_pass_and_verdicts_match_brute_force() {
         assert_eq!(check(&ops), expected, "round {round}: {ops:?}");
         violations += u32::from(!truth);
     }
-    assert!(violations > 300, "only {violations} planted violations were any");
+    assert!(violations > 300, "only {violations} mutations caused a violation");
 }

@@ -1,4 +1,4 @@
-//! Drives a store with the etcd crate, as a program that uses it would: keys, conditions, watches, members, stats.
+//! Exercises a store through the `etcd` crate: keys, conditional writes, watches, members and stats.
 #![forbid(unsafe_code)]
 
 use std::time::Duration;
@@ -26,7 +26,7 @@ impl Store {
         self.runtime.block_on(request)
     }
 
-    /// The node of an answer that must carry `action`.
+    /// Runs a request, asserts that the response has `action`, and returns its node.
     fn done<F>(&mut self, action: Action, request: F) -> Node
     where
         F: Future<Item = Response<KeyValueInfo>, Error = Vec<Error>> + Send + 'static,
@@ -39,16 +39,16 @@ impl Store {
         answer.data.node
     }
 
-    /// A request that must be refused with `code`.
+    /// Asserts that a request fails with the etcd error `code`.
     fn refused<F>(&mut self, code: u64, request: F)
     where
         F: Future<Item = Response<KeyValueInfo>, Error = Vec<Error>> + Send + 'static,
     {
         match self.ask(request) {
-            Ok(answer) => panic!("not refused with {code}: {:?}", answer.data),
+            Ok(answer) => panic!("expected error {code}: {:?}", answer.data),
             Err(errors) => match errors.first() {
                 Some(Error::Api(error)) => assert_eq!(error.error_code, code, "{error:?}"),
-                other => panic!("not an answer of the store: {other:?}"),
+                other => panic!("not an etcd API error: {other:?}"),
             },
         }
     }
@@ -165,10 +165,10 @@ fn watches(store: &mut Store) {
     };
     let seen = store
         .ask(kv::watch(&client, "/w", past))
-        .expect("an event of the past");
+        .expect("a historical event");
     assert_eq!(seen.data.node.value.as_deref(), Some("1"));
 
-    // The next index of all: whichever of the two requests comes first, the event is the same.
+    // Watch from the store's next index, so the event is the same whether the watch or the write arrives first.
     let options = WatchOptions {
         index: first.map(|index| index + 2),
         recursive: true,
@@ -199,7 +199,7 @@ fn watches(store: &mut Store) {
     };
     match store.ask(kv::watch(&client, "/nothing", short)) {
         Err(WatchError::Timeout) => {}
-        other => panic!("nothing happens there: {other:?}"),
+        other => panic!("expected a timeout: {other:?}"),
     }
 }
 

@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::PROFILE;
 use crate::cargo;
 
-/// A test program, and where cargo would start it.
+/// A test binary and the working directory that cargo would run it in.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Program {
     /// `swarm` for a black-box suite, `berth-store` for a crate's unit tests, `berth-store/model` for one of its suites.
@@ -20,12 +20,12 @@ pub(super) struct Program {
 }
 
 impl Program {
-    /// The test program that a message of cargo is about.
+    /// Parses a test binary from a cargo JSON message; `None` for other messages.
     fn from_message(message: &Value) -> Option<Self> {
         if message["profile"]["test"] != true {
             return None;
         }
-        // `path+file:///DIRECTORY#NAME@VERSION`; cargo omits a name that equals the directory's.
+        // The package ID is `path+file:///DIRECTORY#NAME@VERSION`; cargo omits the name if it equals the directory's.
         let (source, version) = message["package_id"].as_str()?.rsplit_once('#')?;
         let package = version.split_once('@').map(|(name, _)| name);
         let package = package.or_else(|| source.rsplit('/').next())?;
@@ -50,7 +50,8 @@ impl Program {
             .arg(&self.path)
             .current_dir(&self.directory)
             .env("CARGO_MANIFEST_DIR", &self.directory)
-            // `cargo run` sets it, and each program of a test would search there for each of its libraries.
+            // `cargo run` sets `LD_LIBRARY_PATH`, which would slow down library lookup in every process that
+            // a test starts.
             .env_remove("LD_LIBRARY_PATH")
             .stdin(Stdio::null());
         command
@@ -84,7 +85,7 @@ impl Test {
         format!("{}::{}", self.program.name, self.name)
     }
 
-    /// A suite's module `setup` fetches and builds what its tests need.
+    /// Whether this is a setup step: a suite's `setup` module fetches and builds its prerequisites.
     pub(super) fn is_setup(&self) -> bool {
         self.name.starts_with("setup::")
     }
@@ -100,10 +101,11 @@ impl Test {
     }
 }
 
-/// All tests of the workspace. Every selection builds the same programs, so that they share their artifacts.
+/// Builds and lists all tests of the workspace. Every selection builds the same binaries, so that build
+/// artifacts are reused.
 pub(super) fn build(denies_warnings: bool) -> anyhow::Result<Vec<Test>> {
     let messages = cargo::run_build_with_lints(&["test", "--workspace", "--no-run", "--profile", PROFILE])?;
-    // Cargo repeats the warnings of crates that it need not compile again.
+    // Cargo replays cached warnings, so this also covers crates that were not recompiled.
     let has_warnings = messages
         .iter()
         .any(|message| message["message"]["level"] == "warning");

@@ -1,4 +1,5 @@
-//! How many threads of the machine want a processor, averaged over the last second. The kernel's own average needs a minute.
+//! The number of runnable threads on the machine, averaged over the last second. The kernel's one-minute load
+//! average is too slow.
 
 use std::fs;
 use std::time::Instant;
@@ -21,13 +22,13 @@ impl Load {
 
     /// Takes a sample, and returns the average.
     pub(super) fn sample(&mut self) -> anyhow::Result<f32> {
-        // `0.20 0.18 0.12 RUNNABLE/ALL PID`
+        // Format of `/proc/loadavg`: `0.20 0.18 0.12 RUNNABLE/ALL PID`.
         let text = fs::read_to_string("/proc/loadavg")?;
         let runnable = text
             .split([' ', '/'])
             .nth(3)
             .and_then(|count| count.parse::<f32>().ok());
-        // One of them is this thread.
+        // Subtract this thread from the runnable count.
         let others = runnable.context("/proc/loadavg has an unknown format")? - 1.0;
         let seconds = std::mem::replace(&mut self.sampled, Instant::now())
             .elapsed()

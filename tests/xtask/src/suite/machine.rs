@@ -1,4 +1,5 @@
-//! What a test run could leave on the machine: services, nftables tables, interfaces, namespaces, mounts and cgroups.
+//! Detects resources that a test run leaked on the machine: services, nftables tables, interfaces,
+//! namespaces, mounts and cgroups.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -7,7 +8,7 @@ use std::process::Command;
 
 use anyhow::Context;
 
-/// One line for each of them.
+/// A snapshot of the machine's resources, one line per resource.
 #[derive(Debug)]
 pub(super) struct ResourceSnapshot(BTreeSet<String>);
 
@@ -21,7 +22,8 @@ impl ResourceSnapshot {
         add("service", entries("/etc/init.d".as_ref(), 1));
         add("interface", entries("/sys/class/net".as_ref(), 1));
         add("namespace", entries("/run/netns".as_ref(), 1));
-        // Engines make their cgroups at the top of a hierarchy. Deeper ones come and go with the machine's own processes.
+        // Engines create their cgroups at the top of a hierarchy. Deeper cgroups change with the machine's
+        // own processes.
         let mut cgroups = entries("/sys/fs/cgroup".as_ref(), 2);
         cgroups.retain(|path| path.is_dir() && !path.to_string_lossy().contains(".slice"));
         add("cgroup", cgroups);
@@ -34,7 +36,7 @@ impl ResourceSnapshot {
         Ok(Self(resources))
     }
 
-    /// What is there now and was not before.
+    /// The resources that were added since `before`.
     pub(super) fn changes_since(&self, before: &Self) -> Vec<String> {
         self.0.difference(&before.0).cloned().collect()
     }

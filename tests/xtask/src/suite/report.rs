@@ -1,22 +1,22 @@
-//! What the runner prints: a line for each test, then failures, skips, the slowest tests and the counts.
+//! The runner's output: a line per test, then failures, skips, the slowest tests and totals.
 
 use std::time::Duration;
 
 use anyhow::ensure;
 
-/// A test that does not run, wholly or in part, prints this and the reason.
+/// A test that is fully or partly skipped prints this prefix, followed by the reason.
 const SKIP_PREFIX: &str = "skipped: ";
 /// How many of the slowest tests are listed.
 const SLOWEST_TESTS_SHOWN: usize = 20;
-/// How much of the end of a failed test's output is shown.
+/// Number of trailing output lines shown for a failed test.
 const MAX_LINES: usize = 150;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     Passed,
-    /// With the reason.
+    /// The test was skipped, for this reason.
     Skipped(String),
-    /// With the output.
+    /// The test failed, with this output.
     Failed(String),
 }
 
@@ -33,8 +33,8 @@ impl Outcome {
         } else if output.contains("0 failed; 1 ignored") {
             Self::Skipped("marked as ignored".to_owned())
         } else {
-            // For example, the code under test has called `exit(0)`.
-            Self::Failed(output + "\nthe process ended without a result")
+            // Exit status 0 without a test result, for example because the code under test called `exit(0)`.
+            Self::Failed(output + "\nthe process exited without a result")
         }
     }
 }
@@ -68,7 +68,7 @@ impl Report {
         self.0.push(test);
     }
 
-    /// Prints the summary; an error if a test failed or left something on the machine.
+    /// Prints the summary. Returns an error if a test failed or leaked resources.
     pub(super) fn finish(mut self, leftovers: &[String], time: Duration) -> anyhow::Result<()> {
         self.0.sort_by_key(|test| std::cmp::Reverse(test.time));
         println!("\n== the slowest tests");

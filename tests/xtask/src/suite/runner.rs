@@ -20,31 +20,32 @@ use super::report::{Outcome, Report, TestResult};
 use super::sandbox;
 use super::schedule::{self, Group, Queue};
 
-/// A test that takes longer hangs, and is killed.
+/// A test that runs longer than this is considered hung and is killed.
 const TIMEOUT: Duration = Duration::from_secs(10 * 60);
 const FULL_RUN_TIMEOUT: Duration = Duration::from_secs(150 * 60);
-/// How long processes may take to end after the last test.
+/// How long leftover processes may take to exit after the last test.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Hidden settings that save processor time. By default a new store fills 32 MiB with zeros, a new engine 4, and each password
-/// takes 60 ms.
+/// Hidden settings that save CPU time. By default a new store zero-fills 32 MiB, a new engine 4 MiB, and each
+/// password hash takes 60 ms.
 const HIDDEN_SETTINGS: [(&str, &str); 3] = [
     ("BERTH_TEST_SEGMENT_BYTES", "1048576"),
     ("BERTH_TEST_JOURNAL_BYTES", "262144"),
     ("BERTH_TEST_BCRYPT_COST", "4"),
 ];
-/// Each engine that lists its images copies and hashes the binary for the built-in image, or else this.
+/// A small stand-in for the berth binary in the built-in image, which each engine copies and hashes when it
+/// lists images.
 const SMALL_PROGRAM: &str = "/bin/busybox";
-/// Later versions of Python have only that of setuptools.
+/// The standard library's `distutils`; later Python versions only have the setuptools copy.
 const DISTUTILS: &str = "/usr/lib/python3.11/distutils/spawn.py";
-/// A third of the usual share. With less, a heavy test could reach the timeout on a busy machine.
+/// The nice value of heavy tests: a third of the normal CPU share. With less, they could time out on a busy machine.
 const HEAVY_NICENESS: i32 = 5;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// What the tests of one run share.
+/// Paths shared by all tests of one run.
 #[derive(Debug)]
 pub(super) struct RunContext {
     pub(super) logs: PathBuf,
-    /// A folder for results that hold for the whole run.
+    /// A directory for results that are cached for the whole run.
     pub(super) cache: PathBuf,
     /// The value of `PATH`.
     pub(super) path: std::ffi::OsString,
@@ -60,7 +61,7 @@ struct RunningTest {
     started: Instant,
 }
 
-/// Runs the setup steps, which have the machine's network.
+/// Runs the setup steps, which have access to the machine's network.
 pub(super) fn prepare(steps: &[Test]) -> anyhow::Result<()> {
     for step in steps {
         let (name, started) = (step.full_name(), Instant::now());
@@ -77,7 +78,7 @@ pub(super) fn prepare(steps: &[Test]) -> anyhow::Result<()> {
 
 /// Runs all tests; returns the processes that they left behind, which are killed.
 pub(super) fn run(tests: Vec<Test>, shared: &RunContext, report: &mut Report) -> anyhow::Result<Vec<String>> {
-    // Processes whose parent has ended become children of this one.
+    // Become a subreaper, so that orphaned processes are reparented to the runner.
     nix::sys::prctl::set_child_subreaper(true)?;
     let timeout = if crate::is_full_run() {
         FULL_RUN_TIMEOUT
@@ -102,7 +103,7 @@ pub(super) fn run(tests: Vec<Test>, shared: &RunContext, report: &mut Report) ->
                 .iter()
                 .filter(|(_, test)| test.started.elapsed() > timeout)
             {
-                println!("== {} hangs, and is killed", test.name);
+                println!("== {} timed out, killing it", test.name);
                 kill(*pid, Signal::SIGKILL)?;
             }
             thread::sleep(POLL_INTERVAL);
@@ -139,9 +140,9 @@ fn start(test: &Test, group: Group, shared: &RunContext) -> anyhow::Result<(Pid,
     }
     if !schedule::is_in("defaults", test) && !crate::is_full_run() {
         command.envs(HIDDEN_SETTINGS).env("TMPDIR", sandbox::TMPFS_DIR);
-        // Go's programs spend a seventh of a short run on the collector and on idle threads.
+        // Otherwise Go programs spend a seventh of a short run on garbage collection and idle threads.
         command.envs([("GOGC", "400"), ("GOMAXPROCS", "1")]);
-        // docker-compose spends a third of its start on importing setuptools.
+        // Otherwise docker-compose spends a third of its startup time importing setuptools.
         if Path::new(DISTUTILS).exists() {
             command.env("SETUPTOOLS_USE_DISTUTILS", "stdlib");
         }
@@ -154,7 +155,7 @@ fn start(test: &Test, group: Group, shared: &RunContext) -> anyhow::Result<(Pid,
     };
     let child = child.with_context(|| format!("cannot start {name}"))?;
     if group == Group::Heavy {
-        // It takes the processor time that waiting tests leave.
+        // Lower a heavy test's priority, so that it uses the CPU time that other tests leave idle.
         rustix::process::setpriority_process(Some(rustix::process::Pid::from_child(&child)), HEAVY_NICENESS)?;
     }
     let running = RunningTest {
@@ -166,7 +167,7 @@ fn start(test: &Test, group: Group, shared: &RunContext) -> anyhow::Result<(Pid,
     Ok((Pid::from_raw(child.id().cast_signed()), running))
 }
 
-/// A child that has ended, whether it succeeded, and the processor time that it and its waited-for descendants took.
+/// Reaps one exited child. Returns its PID, whether it succeeded, and its CPU time including waited-for descendants.
 fn reap() -> anyhow::Result<Option<(Pid, bool, Duration)>> {
     let cpu = || -> anyhow::Result<Duration> {
         let usage = getrusage(UsageWho::RUSAGE_CHILDREN)?;
@@ -182,7 +183,7 @@ fn reap() -> anyhow::Result<Option<(Pid, bool, Duration)>> {
     Ok(Some((pid, status == WaitStatus::Exited(pid, 0), cpu()? - before)))
 }
 
-/// Waits for the remaining descendants of this process. Those that stay are killed, and returned.
+/// Waits for the remaining descendants to exit. Kills and returns those that do not.
 fn kill_orphans() -> anyhow::Result<Vec<String>> {
     let started = Instant::now();
     let mut killed = BTreeMap::new();

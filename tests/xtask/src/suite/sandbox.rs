@@ -1,4 +1,4 @@
-//! The namespaces of a test. Its interfaces, nftables tables, network settings and mounts end with them.
+//! Per-test namespaces. A test's interfaces, nftables tables, network settings and mounts are destroyed with them.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -16,15 +16,17 @@ use crate::servers;
 
 const NONE: Option<&str> = None;
 const CGROUPS: &str = "/sys/fs/cgroup";
-/// Where `ip netns` keeps its names.
+/// The directory where `ip netns` keeps named network namespaces.
 const NETNS_DIR: &str = "/run/netns";
-/// Each test has an empty tmpfs here. The directory exists on every Debian, and nothing that a test runs looks into it.
+/// Each test gets an empty tmpfs here. The directory exists on every Debian system, and no program in the
+/// tests needs its contents.
 pub(super) const TMPFS_DIR: &str = "/run/lock";
 
-/// Without an address other than 127.0.0.1, the C library resolves no names to IPv4 addresses.
+/// `ip` commands that set up loopback. Without an address other than 127.0.0.1, libc resolves no names to
+/// IPv4 addresses.
 const LOOPBACK_SETUP: &str = "link set lo up\naddress add 127.0.0.2/8 dev lo\n";
 
-/// A sealed copy of the binary in memory. Each engine would otherwise make its own, for its keeper.
+/// Copies the binary into a sealed memfd. Otherwise each engine would create its own copy for its keeper.
 pub(super) fn sealed_copy(program: &Path) -> anyhow::Result<File> {
     let mut copy = File::from(memfd_create(
         "berth-keeper",
@@ -39,20 +41,20 @@ pub(super) fn sealed_copy(program: &Path) -> anyhow::Result<File> {
     Ok(copy)
 }
 
-/// Runs `work` on a thread that has a private copy of the mounts, and these further new namespaces.
+/// Runs `work` on a thread in a private mount namespace, plus the namespaces in `extra_flags`.
 fn isolated<T: Send>(
     extra_flags: CloneFlags,
     work: impl FnOnce() -> anyhow::Result<T> + Send,
 ) -> anyhow::Result<T> {
     let inside = || {
-        unshare(CloneFlags::CLONE_NEWNS | extra_flags).context("cannot make namespaces")?;
+        unshare(CloneFlags::CLONE_NEWNS | extra_flags).context("cannot create namespaces")?;
         mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)?;
         work()
     };
     thread::scope(|scope| scope.spawn(inside).join()).map_err(|_| anyhow!("the runner panicked"))?
 }
 
-/// Runs `work` where the unpacked servers appear to be installed.
+/// Runs `work` in a mount namespace where the unpacked servers appear to be installed.
 pub(super) fn with_servers<T: Send>(
     dir: &Path,
     work: impl FnOnce() -> anyhow::Result<T> + Send,
@@ -68,7 +70,8 @@ pub(super) fn with_servers<T: Send>(
 /// Starts a command in new mount and network namespaces; loopback is its only interface.
 pub(super) fn spawn(command: &mut Command) -> anyhow::Result<Child> {
     isolated(CloneFlags::CLONE_NEWNET, || {
-        // A sysfs shows the interfaces of the namespace that mounted it. The cgroups are carried over to the new one.
+        // Remount sysfs, which shows the interfaces of the namespace that mounted it, and move the cgroup
+        // mounts over to the new one.
         mount(
             Some(CGROUPS),
             NETNS_DIR,

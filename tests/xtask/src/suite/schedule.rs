@@ -1,4 +1,4 @@
-//! Which test starts when. `tests/schedule.txt` gives the order and the groups.
+//! Decides when each test starts. `tests/schedule.txt` defines the order and the groups.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -10,27 +10,29 @@ use super::catalog::Test;
 
 const RULES: &str = include_str!("../../../schedule.txt");
 
-/// Tests start while fewer threads than this want each processor: enough to keep it busy, and few enough to meet timeouts.
+/// New tests start while the runnable threads per CPU are below this: enough to keep the CPUs busy, few
+/// enough to meet timeouts.
 const TARGET_LOAD: f32 = 3.5;
-/// Tests for each processor, however idle the machine is.
+/// Maximum number of concurrent tests per CPU, however idle the machine is.
 const MAX_TESTS_PER_CPU: usize = 12;
-/// A younger test does not show in the load yet, and counts as one busy thread.
+/// A test younger than this does not show in the load yet, so it counts as one busy thread.
 const WARM_UP: Duration = Duration::from_millis(500);
 
-/// What a test needs.
+/// A test's scheduling group, based on its CPU needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Group {
-    /// It mostly waits for other processes.
+    /// Tests that mostly wait for other processes.
     Waiting,
-    /// It keeps a processor busy. One runs for each processor, at a low priority.
+    /// CPU-bound tests. One runs per CPU, at low priority.
     Heavy,
-    /// Its members lose their leader when they get no processor in time, so it never runs beside a heavy test.
+    /// Tests whose Raft clusters lose their leader when starved of CPU. They never run alongside a heavy test.
     Election,
-    /// One of its processes spins until it ends, so each test beside it makes it cost more.
+    /// Tests with a process that spins until the test ends. They run alone, since any concurrent test
+    /// prolongs the spinning.
     Alone,
 }
 
-/// The prefixes of full names below each `[section]`, with their line numbers.
+/// The test name prefixes in each `[section]` of the schedule, with their line numbers.
 static SECTIONS: LazyLock<BTreeMap<&str, Vec<(usize, &str)>>> = LazyLock::new(|| {
     let (mut sections, mut current) = (BTreeMap::<_, Vec<_>>::new(), "");
     for (number, line) in RULES.lines().enumerate() {
@@ -43,7 +45,7 @@ static SECTIONS: LazyLock<BTreeMap<&str, Vec<(usize, &str)>>> = LazyLock::new(||
     sections
 });
 
-/// The line number of the first prefix in a section that a test has.
+/// The line number of the first prefix in a section that matches the test.
 fn position(name: &str, test: &Test) -> Option<usize> {
     let full_name = test.full_name();
     SECTIONS[name]
@@ -52,12 +54,12 @@ fn position(name: &str, test: &Test) -> Option<usize> {
         .map(|(line, _)| *line)
 }
 
-/// Whether a test is listed below `[section]`.
+/// Whether a test is listed in `[section]` of the schedule.
 pub(super) fn is_in(section: &str, test: &Test) -> bool {
     position(section, test).is_some()
 }
 
-/// A rule that matches nothing is about a test that was renamed.
+/// Fails if a schedule rule matches no test, which indicates a renamed test.
 pub(super) fn check_rules(tests: &[Test]) -> anyhow::Result<()> {
     let names: Vec<String> = tests.iter().map(Test::full_name).collect();
     for (line, prefix) in SECTIONS.values().flatten() {
@@ -71,7 +73,7 @@ pub(super) fn check_rules(tests: &[Test]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The tests that have not started, the next one last.
+/// The pending tests, in reverse start order.
 #[derive(Debug)]
 pub(super) struct Queue {
     tests: Vec<(Test, Group)>,
@@ -105,7 +107,7 @@ impl Queue {
         self.tests.is_empty()
     }
 
-    /// The test to start now, given the groups and ages of those that run, and the machine's load.
+    /// Picks the next test to start, given the groups and ages of the running tests and the machine's load.
     pub(super) fn next(&mut self, running: &[(Group, Duration)], load: f32) -> Option<(Test, Group)> {
         let count = |kind: Group| running.iter().filter(|(group, _)| *group == kind).count();
         if count(Group::Alone) > 0 {
@@ -113,15 +115,15 @@ impl Queue {
         }
         let (heavy, election) = (count(Group::Heavy), count(Group::Election));
         let warming_up = running.iter().filter(|(_, age)| *age < WARM_UP).count();
-        // Heavy tests yield to the others.
+        // Do not count heavy tests in the load: they run at low priority.
         let has_capacity = (load + warming_up as f32 - heavy as f32) < TARGET_LOAD * self.processors as f32;
-        // Other programs may keep the load high.
+        // Always allow a minimum number of tests, because unrelated programs may keep the load high.
         if running.len() - heavy > self.processors && !has_capacity
             || running.len() >= MAX_TESTS_PER_CPU * self.processors
         {
             return None;
         }
-        // Election tests work in bursts. A few others beside them fill the gaps.
+        // Election tests use the CPU in bursts, so run a few other tests alongside them to fill the gaps.
         let has_gaps = election > 0 && count(Group::Waiting) < self.processors;
         let filler = self
             .tests

@@ -1,4 +1,5 @@
-//! Copies leases with their ids, and renews them for as long as etcd has them: their owners still renew them there.
+//! Copies leases with their IDs and keeps them alive while they exist in the source etcd, where their owners
+//! still renew them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,23 +17,23 @@ use tokio::time::sleep;
 
 use super::source::SourceEtcd;
 
-/// Leases that are copied or renewed at the same time; the next one waits.
+/// Maximum number of leases copied or renewed concurrently; the rest wait.
 const MAX_CONCURRENT_LEASES: usize = 32;
 
-/// Between two looks for leases that are due. The shortest is due after two thirds of a second.
+/// Poll interval for leases due for renewal. The shortest renewal interval is 2/3 s.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Renewals in one life of a lease.
+/// Number of renewals per lease TTL.
 const RENEWALS_PER_TTL: u32 = 3;
 
-/// Longest time between two renewals, whatever the time to live.
+/// Maximum interval between renewals, regardless of TTL.
 const MAX_RENEWAL_INTERVAL: Duration = Duration::from_secs(3600);
 
 #[derive(Clone)]
 pub(super) struct LeaseMirror {
     source: SourceEtcd,
     target: EtcdClient,
-    /// The leases that both have, each with the time of its next renewal.
+    /// The next renewal time of each mirrored lease.
     due: Arc<Mutex<BTreeMap<i64, Instant>>>,
 }
 
@@ -49,7 +50,7 @@ impl LeaseMirror {
         self.due.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sees to it that the store has these leases, and returns those that have ended in etcd.
+    /// Ensures that these leases exist in the target store. Returns those that have expired in etcd.
     pub(super) async fn copy(&self, ids: impl Iterator<Item = i64>) -> anyhow::Result<BTreeSet<i64>> {
         let new: BTreeSet<i64> = ids
             .filter(|id| *id != 0 && !self.due().contains_key(id))
@@ -57,7 +58,7 @@ impl LeaseMirror {
         self.sync_leases(new).await
     }
 
-    /// The same for all leases of etcd, also those without keys.
+    /// Copies all of etcd's leases, including those without keys.
     pub(super) async fn copy_all(&self) -> anyhow::Result<()> {
         let request = Empty {};
         let all = self
@@ -68,7 +69,7 @@ impl LeaseMirror {
         self.copy(all.leases.iter().map(|lease| lease.id)).await.map(drop)
     }
 
-    /// Renews each lease when it is due, until that fails for good.
+    /// Renews each lease when due. Returns only on a permanent error.
     pub(super) async fn keep_alive(&self) -> anyhow::Error {
         loop {
             sleep(POLL_INTERVAL).await;
@@ -105,13 +106,14 @@ impl LeaseMirror {
         }
     }
 
-    /// Gives a lease its whole time in the store. False if it has ended in etcd: then it runs out here too.
+    /// Grants or renews a lease in the target store with its full TTL. Returns false if it has expired in
+    /// etcd, and lets it expire here too.
     async fn sync_lease(&self, id: i64) -> anyhow::Result<bool> {
         let is_known = self.due().contains_key(&id);
         let request = LeaseTimeToLiveRequest { id, keys: false };
         let source_ttl = match self.source.call("lease/timetolive", &request).await {
             Ok(LeaseTimeToLiveResponse { granted_ttl, .. }) => Some(granted_ttl),
-            // Nobody loses a key while etcd elects a leader.
+            // Keep renewing through transient errors, so that no key expires during an etcd leader election.
             Err(error) if is_known && error.may_pass() => None,
             Err(error) => return Err(error.into()),
         };
@@ -126,7 +128,7 @@ impl LeaseMirror {
         if ttl <= 0 {
             ensure!(
                 !is_known,
-                "it has ended in the store with its keys, but not in etcd: run the import again"
+                "it has expired in the store with its keys, but not in etcd: run the import again"
             );
             ttl = source_ttl.unwrap_or_default();
             let request = LeaseGrantRequest { ttl, id };

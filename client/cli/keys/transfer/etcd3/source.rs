@@ -1,4 +1,4 @@
-//! The etcd that is copied, asked through its JSON gateway.
+//! Client for the source etcd of an import, using its JSON gateway.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::args::ImportCommandArgs;
 use crate::exit::Failure;
 use crate::keys::kv::{CliStyle, users};
 
-/// Longest wait for an answer: a large etcd takes seconds for a page.
+/// Request timeout. A large etcd can take seconds per page.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone)]
@@ -56,7 +56,7 @@ impl SourceEtcd {
         })
     }
 
-    /// Gets a token, and says whether etcd wants one.
+    /// Fetches an auth token. Returns whether etcd requires one.
     pub(super) async fn log_in(&self) -> Result<bool, V3Error> {
         let Some(user) = &self.user else {
             return Ok(false);
@@ -80,7 +80,7 @@ impl SourceEtcd {
         }
     }
 
-    /// Calls a method; etcd's tokens expire, so a refused one is replaced once.
+    /// Calls a v3 method. Auth tokens expire, so on a rejected token it logs in again and retries once.
     pub(super) async fn call<A: Json>(&self, path: &str, request: &impl Json) -> Result<A, V3Error> {
         match self.authenticated_client().v3(path, request).await {
             Err(error) if error.is_token_refused() => {}
@@ -90,7 +90,7 @@ impl SourceEtcd {
         self.authenticated_client().v3(path, request).await
     }
 
-    /// Its cluster, and its revision now.
+    /// Fetches the source's cluster ID and current revision.
     pub(super) async fn header(&self) -> anyhow::Result<ResponseHeader> {
         let response = self.call::<RangeResponse>("kv/range", &probe()).await;
         let hint = match &response {
@@ -103,7 +103,7 @@ impl SourceEtcd {
         Ok(response.header.unwrap_or_default())
     }
 
-    /// The next answer of a watch on all keys, which is opened at `from` if there is none. After an error there is none.
+    /// The next response of a watch on all keys. Opens the watch at revision `from` if needed, and drops it on error.
     pub(super) async fn changes(
         &self,
         watch: &mut Option<V3Stream>,
@@ -112,7 +112,7 @@ impl SourceEtcd {
         let stream = match watch {
             Some(stream) => stream,
             None => {
-                // It finds a member that answers, and renews the token.
+                // The probe selects a reachable member and refreshes the auth token.
                 self.call::<RangeResponse>("kv/range", &probe()).await?;
                 let create_request = Some(WatchCreateRequest {
                     key: Bytes::from_static(ALL_KEYS),

@@ -1,4 +1,4 @@
-//! Which instance is chosen, and when its connections are cut.
+//! Tests for instance selection and connection draining.
 
 use serde_json::json;
 
@@ -52,7 +52,7 @@ fn picks_instance_with_fewest_connections() {
     );
     drop(other);
     for _ in 0..3 {
-        assert_eq!(picked(&balancer).0, second, "the first has one still");
+        assert_eq!(picked(&balancer).0, second, "the first still has a connection");
     }
     drop(one);
     assert_eq!(picked(&balancer).0, first, "it has waited longer");
@@ -103,7 +103,7 @@ fn deregistered_instance_is_drained_only_if_another_exists() {
     register(&services, &[("80-tcp", "10.0.0.2:80")]);
     assert!(
         balancer.close_drained(later).is_some() && !is_cut(),
-        "it may end by itself"
+        "still draining"
     );
     register(&services, &TWO[..1]);
     assert!(

@@ -1,4 +1,4 @@
-//! Connections through an ambassador, on loopback.
+//! Tests for TCP proxying through an ambassador, on loopback.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::ambassador::balancer::{PortRule, Target};
 use crate::ambassador::route::RouteTimeouts;
 use crate::services::SharedServices;
 
-/// Nothing here takes so long on a machine that works.
+/// A generous timeout that passing tests never reach.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 struct Fixture {
@@ -80,7 +80,7 @@ async fn instance() -> (TcpListener, SocketAddr) {
     (listener, at)
 }
 
-/// An address that nobody listens on, as long as the socket is there.
+/// An address that refuses connections for as long as the returned socket is held.
 fn closed_port() -> (TcpSocket, SocketAddr) {
     let socket = TcpSocket::new_v4().expect("a socket");
     socket

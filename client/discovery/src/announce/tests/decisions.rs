@@ -1,4 +1,4 @@
-//! What is written for what is wanted and known, by tables.
+//! Table-driven tests of the writes computed from the desired and the known keys.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use super::super::key_cache::ContainerKeys;
 use super::super::known_keys::{KnownKeys, StoredKey, WrittenKey};
 use super::super::layouts::OwnKey;
 
-/// `NAME[+SERVICE]=ADDRESS@CONTAINER` for each container with one port.
+/// Parses the desired state: one `NAME[+SERVICE]=ADDRESS@CONTAINER` per single-port container.
 fn wanted(containers: &str) -> DesiredKeys {
     let mut wanted = ContainerKeys::default();
     for container in containers.split_whitespace() {
@@ -33,7 +33,8 @@ fn wanted(containers: &str) -> DesiredKeys {
     DesiredKeys::new(vec![Arc::new(wanted)], None)
 }
 
-/// `KEY=VALUE@CONTAINER` for keys of this engine, with `~` behind for one without the lease, and `KEY=VALUE` for those of others.
+/// Parses the known keys: `KEY=VALUE@CONTAINER` for this engine's (a trailing `~` means no lease),
+/// `KEY=VALUE` for foreign keys.
 fn known_keys(keys: &str, leases: bool) -> KnownKeys {
     let mut known = KnownKeys {
         leases,
@@ -61,7 +62,7 @@ fn known_keys(keys: &str, leases: bool) -> KnownKeys {
     known
 }
 
-/// `CONTAINER: KEY FROM>TO, …` for each batch; `!` marks what is left to another host.
+/// Formats each batch as `CONTAINER: KEY FROM>TO, …`; `!` marks a key handed over to another host.
 fn format_batches(batches: &[Batch]) -> String {
     let batch = |batch: &Batch| {
         let writes = batch.writes.iter().map(|write| {
@@ -92,7 +93,7 @@ fn diff_is_written_in_one_batch_per_container() {
         ),
         ("nothing new", "one+api=a@A", one, ""),
         (
-            "another of its service",
+            "a second instance of the service",
             "one+api=a@A two+api=b@B",
             one,
             "B: api/80.B ->b, two/80 ->b, _instances/B ->b",
@@ -104,13 +105,13 @@ fn diff_is_written_in_one_batch_per_container() {
             "A: one/80 a>c, _instances/A a>c",
         ),
         (
-            "a key of others",
+            "a foreign key",
             "one+api=a@A",
             "api/80-tcp=x",
             "A: api/80.A ->a, one/80 ->a, _instances/A ->a",
         ),
         (
-            "a key by a hand",
+            "a manually written key",
             "one=a@A",
             "one/80-tcp=x one/80-tcp.A=x",
             "A: _instances/A ->a",
@@ -122,7 +123,7 @@ fn diff_is_written_in_one_batch_per_container() {
             "C: api/80 a>c, _instances/C ->c",
         ),
         (
-            "a place that became free",
+            "a freed primary key",
             "two+api=b@B",
             two,
             "B: api/80 ->b, api/80.B b>-",
@@ -149,7 +150,7 @@ fn removed_container_is_processed_first_and_hands_over_primary_key() {
     let both = format!("{one} {two}");
     for (description, containers, keys, batches) in [
         (
-            "to another one here",
+            "to a local container",
             "two+api=b@B",
             both.clone(),
             "A: api/80 a>b, api/80.B b>-, _instances/A a>-, one/80 a>-",
@@ -161,13 +162,13 @@ fn removed_container_is_processed_first_and_hands_over_primary_key() {
             "A: _instances/A a>-, api/80 a>x!, api/80.X x>-, one/80 a>-",
         ),
         (
-            "not to one that goes too",
+            "not to another removed container",
             "",
             both.clone(),
             "A: _instances/A a>-, api/80 a>-, one/80 a>-; B: _instances/B b>-, api/80.B b>-, two/80 b>-",
         ),
         (
-            "before others come",
+            "before new containers",
             "aaa=c@0",
             one.to_owned(),
             "A: _instances/A a>-, api/80 a>-, one/80 a>-; 0: aaa/80 ->c, _instances/0 ->c",
@@ -188,7 +189,7 @@ fn keys_are_not_leased_without_lease_support() {
         format_batches(&plan_writes(&wanted("one=a@A"), &known_keys(keys, false))),
         ""
     );
-    // The store has forgotten what transactions are: each key gets a time of its own.
+    // The store no longer supports transactions, so each key gets its own TTL.
     let mut before = known_keys(keys, true);
     before.leases = false;
     assert_eq!(

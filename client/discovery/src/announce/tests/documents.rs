@@ -1,8 +1,8 @@
-//! What documents say of an instance, and what they leave out.
+//! Tests of the contents and size limits of instance documents.
 
 use super::*;
 
-/// The document of a container, as an engine in the network `a:1` writes it.
+/// The container's instance document as written by an engine in network `a:1`.
 fn document(container: &Registration, advertised: Option<&str>) -> InstanceDocument {
     let host_settings = HostSettings {
         prefix: "/services",

@@ -1,9 +1,9 @@
-//! Containers say how they are found; none of them gets out of the directories that are for that.
+//! Tests that container-supplied labels and variables cannot create keys outside the registry directories.
 
 use super::*;
 use crate::announce::layouts::OwnKey;
 
-/// Texts that would lead elsewhere in a path, a query, a document or a terminal.
+/// Injection payloads for paths, query strings, config files and terminals.
 const INJECTION_PAYLOADS: [&str; 14] = [
     "..",
     "../../config",

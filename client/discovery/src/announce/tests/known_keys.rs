@@ -1,4 +1,4 @@
-//! What is learned from lists, watches and missing answers.
+//! Tests how the announcer's key cache is updated by listings, watch events and lost responses.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +36,7 @@ fn with_owned_keys(keys: &[(&str, &str)]) -> KnownKeys {
     }
 }
 
-/// `KEY=VALUE`, with a star at those of this engine.
+/// Formats keys as `KEY=VALUE`, prefixing this engine's keys with `*`.
 fn format_keys(known: &KnownKeys) -> String {
     let ours = known
         .ours
@@ -59,14 +59,14 @@ fn listing_corrects_known_keys() {
             "*/s/api/80-tcp=a",
         ),
         (
-            "somebody else's by now",
+            "overwritten by another client",
             &[(PRIMARY_KEY, "a")],
             &[(PRIMARY_KEY, "x")],
             "/s/api/80-tcp=x",
         ),
         ("gone", &[(PRIMARY_KEY, "a")], &[], ""),
         (
-            "left to the one beside it",
+            "promoted from secondary to primary",
             &[(SECONDARY_KEY, "a")],
             &[(PRIMARY_KEY, "a")],
             "*/s/api/80-tcp=a",
@@ -82,7 +82,7 @@ fn listing_corrects_known_keys() {
         known.apply_listing("/s/api", &listing(list));
         assert_eq!(format_keys(&known), after, "{description}");
     }
-    // Hidden keys are not in the list of the directory above, and other services are nobody's business.
+    // Hidden keys do not appear in the parent directory's listing, and unrelated services are ignored.
     let mut known = with_owned_keys(&[("/s/_instances/api/A", "a"), (PRIMARY_KEY, "a")]);
     known.apply_listing(
         "/s",
@@ -136,17 +136,24 @@ fn only_relevant_watch_events_wake_the_announcer() {
             "*/s/api/80-tcp=a",
         ),
         (
-            "what it has overwritten",
+            "a stale write",
             PRIMARY_KEY,
             4,
             Some("x"),
             false,
             "*/s/api/80-tcp=a",
         ),
-        ("an old end", PRIMARY_KEY, 4, None, false, "*/s/api/80-tcp=a"),
-        ("a hand", PRIMARY_KEY, 6, Some("x"), true, "/s/api/80-tcp=x"),
-        ("an end", PRIMARY_KEY, 6, None, true, ""),
-        ("the end of all", "/s", 6, None, true, ""),
+        ("a stale delete", PRIMARY_KEY, 4, None, false, "*/s/api/80-tcp=a"),
+        (
+            "a manual write",
+            PRIMARY_KEY,
+            6,
+            Some("x"),
+            true,
+            "/s/api/80-tcp=x",
+        ),
+        ("a delete", PRIMARY_KEY, 6, None, true, ""),
+        ("a recursive delete", "/s", 6, None, true, ""),
         (
             "a neighbour",
             "/s/api/80-tcp.X",
@@ -168,7 +175,7 @@ fn only_relevant_watch_events_wake_the_announcer() {
         assert_eq!(known.apply_event(key, index, value), wakes, "{description}");
         assert_eq!(format_keys(&known), after, "{description}");
     }
-    // Another host leaves its place in two steps.
+    // Another host hands over the primary key in two writes.
     let mut known = with_owned_keys(&[(SECONDARY_KEY, "a")]);
     known.apply_listing("/s/api", &listing(&[(PRIMARY_KEY, "x"), (SECONDARY_KEY, "a")]));
     assert!(!known.apply_event(PRIMARY_KEY, 8, Some("a")));

@@ -1,4 +1,4 @@
-//! Containers under the names of their services, several of them on one host.
+//! Tests registering several containers of one host under the same service name.
 
 use super::*;
 use crate::announce::instances::invalid_service_names;
@@ -17,14 +17,14 @@ fn secondary_key(container: &Registration) -> String {
     format!("{API}.{}", &container.container_id[..12])
 }
 
-/// Waits until these are all keys of the service, the first one in its place.
+/// Waits until the service has exactly these keys, with the primary key listed first.
 async fn wait_for_service_keys(store: &FakeStore, members: &[(&str, &str)]) {
     let wanted: Vec<(String, String)> = members
         .iter()
         .map(|(key, value)| ((*key).to_owned(), format!("{value}:80")))
         .collect();
     let keys = || -> Vec<(String, String)> {
-        let state = store.state.lock().expect("the shelf");
+        let state = store.state.lock().expect("the state lock");
         let keys = state.keys.iter().filter(|(key, _)| key.starts_with(API));
         keys.map(|(key, value)| (key.clone(), value.clone())).collect()
     };
@@ -43,7 +43,7 @@ async fn each_container_of_a_service_gets_a_key() {
         let own = format!("/services/{name}/80-tcp");
         wait_until("own name", || store.value(&own).as_deref() == Some(address)).await;
     }
-    // Each keeps its place over a restart, also of the engine, and in whatever order the containers are told.
+    // Each container keeps its key across container and engine restarts, regardless of list order.
     let mut again = api_instance("one", "10.0.0.4");
     again.container_id.clone_from(&one.container_id);
     harness.set_containers(&[two.clone(), again.clone()]);
@@ -95,7 +95,7 @@ async fn primary_key_is_handed_over_once_on_shutdown() {
     wait_for_service_keys(&store, &all).await;
     leaves.stop().await;
     wait_for_service_keys(&store, &[(API, "10.0.1.2")]).await;
-    // Nobody was sent to the second one, which was about to go too.
+    // The primary key never pointed at the second container, which was also being removed.
     assert_eq!(
         store.count(&format!(
             "PUT /v2/keys{API}?prevValue=10.0.0.2:80 ttl=1&value=10.0.0.3:80"

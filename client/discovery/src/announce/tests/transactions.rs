@@ -1,4 +1,4 @@
-//! The announcer against a real store in this process, behind a relay that spoils some of its answers.
+//! Tests the announcer against a real in-process store behind a fault-injecting proxy.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
@@ -9,18 +9,18 @@ use berth_sdk::DeleteOptions;
 
 use super::*;
 
-/// What the relay does with transactions.
+/// Proxy mode: forward all requests.
 pub(super) const FORWARD_ALL: u8 = 0;
-/// As a store that has none.
+/// Proxy mode: act as a store without transaction support.
 const NO_TRANSACTIONS: u8 = 1;
-/// Carries one out, and loses its answer.
+/// Proxy mode: forward one transaction but drop its response.
 const DROP_ONE_RESPONSE: u8 = 2;
-/// Passes them, but is a store without v3.
+/// Proxy mode: forward transactions, but act as a store without the v3 API.
 pub(super) const LACKS_V3: u8 = 3;
-/// Passes them, but never answers in v3.
+/// Proxy mode: forward transactions, but never respond to v3 requests.
 pub(super) const HANGS_IN_V3: u8 = 4;
 
-/// A store, and the address of the relay to it.
+/// An in-process store and the address of the proxy in front of it.
 pub(super) struct RealStore {
     member: Member,
     pub(super) client: EtcdClient,
@@ -79,7 +79,7 @@ impl RealStore {
         written.expect("a key");
     }
 
-    /// Waits until a key has a value; none: until it is gone.
+    /// Waits until the key has this value, or is deleted if `value` is `None`.
     pub(super) async fn wait_for_value(&self, key: &str, value: Option<&str>) {
         let deadline = Instant::now() + TIMEOUT;
         while self.value(key).await.as_deref() != value {
@@ -97,7 +97,7 @@ impl RealStore {
 
 async fn relay(mut stream: TcpStream, upstream: SocketAddr, mode: Arc<AtomicU8>) -> Option<()> {
     let mut first = [0; 24];
-    // A request comes in one piece.
+    // Assumes that the request line arrives in a single read.
     let length = stream.peek(&mut first).await.ok()?;
     let is_transaction = first[..length].starts_with(b"POST /berth/transaction ");
     let is_v3 = first[..length].starts_with(b"POST /v3/");
@@ -116,14 +116,14 @@ async fn relay(mut stream: TcpStream, upstream: SocketAddr, mode: Arc<AtomicU8>)
             .is_ok();
     if drop_response {
         store.write_all(&request(&mut stream).await?).await.ok()?;
-        // The answer says that it was carried out; nobody else hears of it.
+        // Wait for the response, which proves that the transaction was applied, but do not forward it.
         store.read_u8().await.ok()?;
         return None;
     }
     copy_bidirectional(&mut stream, &mut store).await.ok().map(drop)
 }
 
-/// A whole request.
+/// Reads a complete HTTP request.
 async fn request(stream: &mut TcpStream) -> Option<Vec<u8>> {
     let mut request = Vec::new();
     loop {
@@ -162,7 +162,7 @@ async fn container_registers_atomically_and_one_renewal_covers_all_keys() {
     store.wait_for_value(WEB, Some("10.0.0.2:80")).await;
     let mut indexes = Vec::new();
     for key in ["/services/api/80-tcp", WEB, &document, "/services/_changes/api"] {
-        let node = store.get(key).await.expect("a key of the same step");
+        let node = store.get(key).await.expect("a key of the same transaction");
         assert!(node.ttl.is_some(), "{node:?}");
         indexes.push(node.modified_index);
     }
@@ -178,7 +178,7 @@ async fn container_registers_atomically_and_one_renewal_covers_all_keys() {
         .wait_for_value("/services/c41/80-tcp", Some("10.0.1.41:80"))
         .await;
     store.wait_for_value(WEB, None).await;
-    // The clock is a key that lives longer than they would.
+    // Use a key with a longer TTL than the registrations as a timer.
     let clock = berth_sdk::SetOptions {
         ttl: Some(4),
         ..berth_sdk::SetOptions::default()
@@ -217,7 +217,7 @@ async fn host_returning_after_expiry_gets_secondary_key() {
     let (old, new) = (container("web", "10.0.0.2"), container("web", "10.0.1.2"));
     late.set_containers(std::slice::from_ref(&old));
     store.wait_for_value(WEB, Some("10.0.0.2:80")).await;
-    // As a host that stands still for longer than its keys live.
+    // Simulate a host that stalls for longer than its TTL.
     late.announcer.abort();
     store.wait_for_value(WEB, None).await;
     let replacement = AnnouncerHarness::with_long_ttl(store.address, &other_keys_path.0);
@@ -229,7 +229,7 @@ async fn host_returning_after_expiry_gets_secondary_key() {
         .wait_for_value(&format!("{WEB}.{}", short_id(&old)), Some("10.0.0.2:80"))
         .await;
     assert_eq!(store.value(WEB).await.as_deref(), Some("10.0.1.2:80"));
-    // The first place is left in one step, and given back its name by whoever gets it.
+    // The primary key is handed over atomically, and the new owner adopts it.
     replacement.stop().await;
     store.wait_for_value(WEB, Some("10.0.0.2:80")).await;
     store
@@ -290,7 +290,7 @@ async fn switches_to_transactions_once_store_supports_them() {
         assert!(Instant::now() < deadline, "no document");
         sleep(Duration::from_millis(2)).await;
     }
-    // The key hangs on the lease by now: it goes with that, and comes back.
+    // The key is now attached to the lease: it is deleted with the lease and then registered again.
     let leases = store.get("/_berth/leases").await.expect("a lease").nodes;
     harness.announcer.abort();
     let deleted = store
@@ -335,7 +335,7 @@ async fn recovers_from_lost_responses_and_external_writes() {
         .expect("a key");
     store.wait_for_value(WEB, Some("10.0.0.4:80")).await;
     store.wait_for_value(&secondary_key, None).await;
-    // What is no list of changes is left alone, and costs nobody the key.
+    // A directory at the change log's key is left alone and does not block updates to the service key.
     let list = "/services/_changes/web";
     store
         .client

@@ -1,4 +1,4 @@
-//! The keys in v3, against a real store in this process.
+//! Tests v3 registrations against a real in-process store.
 
 use std::sync::atomic::Ordering;
 
@@ -23,7 +23,7 @@ fn start(store: &RealStore, path: &KeysPath, ttl: u64) -> AnnouncerHarness {
     AnnouncerHarness::with_layout_and_ttl(store.address, &path.0, RegistryLayout::Skydns, ttl)
 }
 
-/// Waits until v3 has these keys and no others.
+/// Waits until the v3 keyspace contains exactly these keys.
 async fn wait_for_v3_keys(store: &RealStore, wanted: &[&str]) -> Vec<KeyValue> {
     let all = RangeRequest {
         key: "\0".into(),
@@ -32,7 +32,7 @@ async fn wait_for_v3_keys(store: &RealStore, wanted: &[&str]) -> Vec<KeyValue> {
     };
     let deadline = Instant::now() + TIMEOUT;
     loop {
-        let found: RangeResponse = store.client.v3("kv/range", &all).await.expect("an answer");
+        let found: RangeResponse = store.client.v3("kv/range", &all).await.expect("a response");
         if found
             .kvs
             .iter()
@@ -48,7 +48,7 @@ async fn wait_for_v3_keys(store: &RealStore, wanted: &[&str]) -> Vec<KeyValue> {
 
 async fn call(store: &RealStore, path: &str, request: &impl Json) {
     let response = store.client.v3::<Done>(path, request).await;
-    response.expect("an answer");
+    response.expect("a response");
 }
 
 #[tokio::test]
@@ -67,7 +67,7 @@ async fn v3_keys_track_containers_and_are_restored() {
     };
     call(&store, "kv/deleterange", &removal).await;
     let second = wait_for_v3_keys(&store, &[FIRST_KEY, SECOND_KEY]).await;
-    assert_eq!(second[1], first[1], "a renewal writes no key that is there");
+    assert_eq!(second[1], first[1], "a renewal does not rewrite existing keys");
     call(&store, "lease/revoke", &LeaseId { id }).await;
     wait_for_v3_keys(&store, &[FIRST_KEY, SECOND_KEY]).await;
 
@@ -75,7 +75,7 @@ async fn v3_keys_track_containers_and_are_restored() {
     wait_for_v3_keys(&store, &[FIRST_KEY]).await;
     harness.stop().await;
     let leases = store.client.v3("lease/leases", &Empty {}).await;
-    let leases: LeaseLeasesResponse = leases.expect("an answer");
+    let leases: LeaseLeasesResponse = leases.expect("a response");
     assert_eq!(leases.leases, []);
     store.shutdown().await;
 }
@@ -87,17 +87,17 @@ async fn restarted_engine_adopts_own_v3_keys_and_keeps_foreign_ones() {
     harness.set_containers(&two_containers());
     let first = wait_for_v3_keys(&store, &[FIRST_KEY, SECOND_KEY]).await;
     harness.stop.send(KeysAtShutdown::Keep).expect("an announcer");
-    harness.announcer.await.expect("an end");
+    harness.announcer.await.expect("a clean exit");
 
     let harness = start(&store, &path, 60);
     harness.set_containers(&two_containers()[..1]);
     let second = wait_for_v3_keys(&store, &[FIRST_KEY]).await;
     assert_eq!(
         second[0].create_revision, first[0].create_revision,
-        "it was never gone"
+        "the key was never deleted"
     );
 
-    // As the host does to which the container has moved.
+    // Simulate the container's new host overwriting the key.
     let taken = PutRequest {
         key: FIRST_KEY.as_bytes().into(),
         ..Default::default()
@@ -113,7 +113,7 @@ async fn restarted_engine_adopts_own_v3_keys_and_keeps_foreign_ones() {
 #[tokio::test]
 async fn store_without_v3_does_not_block_v2() {
     let (store, path) = (RealStore::start("v3-none").await, KeysPath::new("v3-none"));
-    // A call that hangs is given up after five seconds.
+    // A hung call times out after five seconds.
     store.mode.store(HANGS_IN_V3, Ordering::SeqCst);
     let harness = start(&store, &path, 60);
     let started = Instant::now();
@@ -170,6 +170,6 @@ async fn fenced_off_container_is_not_written_to_v3() {
     let announcer = tokio::spawn(announcer.run(running, stopped));
     wait_for_v3_keys(&store, &[SECOND_KEY]).await;
     drop(stop);
-    announcer.await.expect("an end");
+    announcer.await.expect("a clean exit");
     store.shutdown().await;
 }

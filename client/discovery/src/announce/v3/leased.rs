@@ -1,4 +1,5 @@
-//! Keeps a set of keys of v3 on one lease. The store lists the keys of a lease, so nothing has to be remembered between engines.
+//! Maintains a set of v3 keys on one lease. The store can list a lease's keys, so no state is needed across
+//! engine restarts.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -10,13 +11,13 @@ use berth_etcd3::lease::{
 };
 use berth_sdk::{EtcdClient, V3Error};
 
-/// Keys in one transaction. Stores take 128 operations, those in nested transactions counted on top.
+/// Maximum keys per transaction. The store allows 128 operations, including those of nested transactions.
 const MAX_TXN_WRITES: usize = 100;
 
-/// Keys with their values.
+/// Desired values by key.
 pub(super) type DesiredValues<'a> = BTreeMap<&'a str, &'a str>;
 
-/// A key, and its value or none for its removal.
+/// A key and its new value; `None` deletes the key.
 type Write<'a> = (String, Option<&'a str>);
 
 #[derive(Debug)]
@@ -31,12 +32,12 @@ pub(super) struct LeasedKeys {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum LeaseState {
-    /// An earlier engine may have left the lease.
+    /// The lease may still exist from a previous engine run.
     Inherited,
-    /// A call failed, and what it did is not known.
+    /// A call failed with an unknown outcome.
     Unknown,
     Absent,
-    /// The lease had its whole time then.
+    /// The lease was granted or renewed at this time.
     Renewed(Instant),
 }
 
@@ -51,8 +52,8 @@ impl LeasedKeys {
         }
     }
 
-    /// Has the lease hold these keys and no others, and renews it if that was last done at least `renew_after` ago. Without keys
-    /// there is no lease.
+    /// Ensures that exactly these keys are attached to the lease, and renews it if the last renewal is at
+    /// least `renew_after` old. Revokes the lease if there are no keys.
     pub(super) async fn sync(
         &mut self,
         lease: i64,
@@ -88,7 +89,8 @@ impl LeasedKeys {
         }
         let writes = self.writes(wanted);
         let mut result = Ok(());
-        // A user may have rights on the keys of one layout only, and the first byte tells the two apart.
+        // Write each layout separately, since the user may have permissions for only one. Their keys differ
+        // in the first byte.
         let layouts = writes.chunk_by(|(a, _), (b, _)| a.bytes().next() == b.bytes().next());
         for writes in layouts
             .flat_map(|writes| writes.chunks(MAX_TXN_WRITES))
@@ -102,7 +104,7 @@ impl LeasedKeys {
         result
     }
 
-    /// What differs, in the order of the keys.
+    /// The puts and deletes needed to reach the desired state, sorted by key.
     fn writes<'a>(&self, wanted: &DesiredValues<'a>) -> Vec<Write<'a>> {
         let is_current =
             |key: &str, value: &str| self.written.get(key).and_then(Option::as_deref) == Some(value);
@@ -139,7 +141,7 @@ impl LeasedKeys {
         Ok(())
     }
 
-    /// Renews the lease and learns its keys: one that somebody removed or wrote over is no longer among them.
+    /// Renews the lease and lists its keys, which detects keys that another client deleted or overwrote.
     async fn renew(&mut self) -> Result<(), V3Error> {
         let (id, now) = (self.lease, Instant::now());
         let request = LeaseId { id };
@@ -196,7 +198,7 @@ fn put(key: &str, value: &str, lease: i64) -> RequestOp {
     })
 }
 
-/// The host to which a container has moved writes the same key on its own lease, and that one has to stay.
+/// Deletes the key only if it is on this lease: a moved container's new host writes the same key under its own lease.
 fn delete_own(key: &str, lease: i64) -> RequestOp {
     let is_own = Compare {
         key: key.to_owned().into(),

@@ -1,4 +1,4 @@
-//! Questions to a copy with some services.
+//! Tests DNS responses against a service cache with sample services.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::services::SharedServices;
 
-/// The keys of some services.
+/// A service cache with sample registrations.
 fn cache() -> SharedServices {
     let mut services = vec![
         ("Web", "80-tcp".to_owned(), "10.0.0.2:80".to_owned()),
@@ -54,7 +54,7 @@ fn build_query(name: &str, kind: RecordType, payload: Option<u16>) -> Vec<u8> {
     message.to_vec().expect("bytes")
 }
 
-/// The names of hosts that are looked up: one of them has addresses.
+/// A hostname cache in which `a.example` resolves and `b.example` does not.
 fn hosts() -> HostnameCache {
     let hosts = HostnameCache::default();
     for (name, addresses) in [
@@ -78,7 +78,7 @@ fn query_locally(
     query_as((true, reach), cache, question, is_tcp)
 }
 
-/// The answer to somebody who is on this host or not.
+/// Runs a query as a local or a remote client.
 fn query_as(
     (is_local, reach): (bool, Option<&AddressTranslator<'_>>),
     cache: &SharedServices,
@@ -103,7 +103,7 @@ fn reply(cache: &SharedServices, question: &[u8], is_tcp: bool) -> Message {
     let bytes = match query_locally(cache, question, is_tcp, None) {
         QueryOutcome::Answer(bytes) => bytes,
         QueryOutcome::Forward => {
-            berth_dns::error_response(question, ResponseCode::Refused).expect("a refusal")
+            berth_dns::error_response(question, ResponseCode::Refused).expect("a REFUSED response")
         }
         QueryOutcome::ResolveHosts(_) | QueryOutcome::Ignore => panic!("no answer"),
     };
@@ -114,7 +114,7 @@ fn data(records: &[Record]) -> Vec<String> {
     records.iter().map(|record| record.data.to_string()).collect()
 }
 
-/// The code and the answers in a line.
+/// Runs a query and formats the response code and answer records as one line.
 fn check(cache: &SharedServices, name: &str, kind: RecordType) -> String {
     let message = reply(cache, &build_query(name, kind, None), false);
     let code = message.metadata.response_code;
@@ -216,7 +216,7 @@ fn responses_fit_the_client_size_limit() {
         assert_eq!(message.edns.is_some(), payload.is_some());
         cases.push((message.metadata.truncation, message.answers.len()));
     }
-    // As many as fit, for those who ask no other way.
+    // A truncated response still carries as many records as fit, for clients that do not retry over TCP.
     let whole = (false, 200);
     assert_eq!(cases, [(true, 30), (true, 29), (true, 74), whole, whole]);
     let ports = reply(
@@ -232,7 +232,7 @@ fn responses_fit_the_client_size_limit() {
     };
     assert_eq!(over_tcp("many.berth.", RecordType::A), (200, 0));
     assert_eq!(over_tcp("many.berth.", RecordType::SRV), (200, 200));
-    // More than a message can hold.
+    // More records than fit in a single DNS message.
     let (answers, _) = over_tcp("huge.berth.", RecordType::A);
     assert!((2000..6000).contains(&answers), "{answers}");
     let (answers, _) = over_tcp("huge.berth.", RecordType::SRV);
@@ -374,7 +374,7 @@ fn status_record_reports_cache_staleness() {
 #[test]
 fn only_addresses_reachable_by_the_client_are_returned() {
     let cache = cache();
-    // The first is elsewhere for the asker, the second at another port, the others are nowhere.
+    // For this client, the first endpoint maps to another IP, the second to another port, and the rest are unreachable.
     let reach = |address: SocketAddr| match address.to_string().as_str() {
         "10.0.0.2:80" => Some(SocketAddr::from(([10, 9, 0, 2], 80))),
         "10.0.0.3:80" => Some(SocketAddr::from(([10, 9, 0, 1], 8000))),
@@ -407,7 +407,7 @@ fn remote_bridge_address_is_hidden_from_local_clients() {
             "state": "healthy", "ports": ports});
         json!({"key": format!("/services/_instances/db/{host}"), "value": document.to_string()})
     };
-    // One of the addresses that this host has itself.
+    // Use an address that also exists on this host.
     let key = json!({"key": "/services/db/80-tcp", "value": "127.0.0.9:80", "ttl": 30});
     let listed = |nodes: Value| -> Node {
         serde_json::from_value(json!({"nodes": [{"nodes": nodes}]})).expect("a directory")
@@ -436,7 +436,7 @@ fn remote_bridge_address_is_hidden_from_local_clients() {
     }
 }
 
-/// Whatever is sent, nothing panics, and what is answered is an answer.
+/// Fuzz test: random input never panics, and every response is a valid DNS message.
 #[test]
 fn random_input_never_panics() {
     let cache = cache();

@@ -1,4 +1,4 @@
-//! Undoing what the host holds of ended containers, and taking over what runs.
+//! Releases the host resources of exited containers, and adopts running ones.
 
 use std::sync::Arc;
 
@@ -12,12 +12,12 @@ use crate::model::inputs::Input;
 const SIGKILL: i32 = 9;
 
 impl Actions {
-    /// Undoes what the host holds of an ended run: `Cleaned` comes back. Its network takes a little longer, and nobody
-    /// has to wait for that: `Disconnected` comes when its address may be given away.
+    /// Releases an exited container's host resources, then sends `Cleaned`. The slower network teardown runs
+    /// in the background and sends `Disconnected` once the address can be reused.
     pub(crate) fn clean(&self, container: &Arc<Container>) {
         let container = Arc::clone(container);
         self.spawn(move |actions| {
-            // Its sockets keep its network there.
+            // Open sockets would keep the network namespace alive.
             actions.shared.resolvers.stop(&container.id);
             actions.shared.service_links.stop(&container.id);
             actions.shared.relays.stop(&container.id);
@@ -44,13 +44,13 @@ impl Actions {
                 .as_ref()
                 .map(|plan| actions.shared.launcher.disconnect(plan));
             if let Some(Err(error)) = disconnected {
-                tracing::error!(container = container.id, %error, "the host still holds the network of an ended container");
+                tracing::error!(container = container.id, %error, "cannot tear down the network of an exited container");
             }
             Input::Disconnected { addresses }
         });
     }
 
-    /// Also called for containers whose end nobody saw.
+    /// Also called for containers whose exit was never observed.
     pub(crate) fn clean_blocking(&self, container: &Container) {
         self.undo(container, Launcher::cleanup);
     }
@@ -60,16 +60,16 @@ impl Actions {
         if let Some(plan) = &container.run.plan
             && let Err(error) = undo(&self.shared.launcher, plan)
         {
-            tracing::error!(container = id, %error, "the host still holds parts of an ended container");
+            tracing::error!(container = id, %error, "cannot clean up an exited container");
         }
         if let Err(error) = self.shared.launcher.forget(id) {
-            tracing::warn!(container = id, %error, "the keeper did not forget an ended container");
+            tracing::warn!(container = id, %error, "cannot drop an exited container from the keeper");
         }
         self.shared.volumes.release(id);
     }
 
-    /// Takes the files of a container out of sight; `Hidden` comes back. Whoever looks at them now is waited for, and whoever
-    /// wants to waits for that news.
+    /// Renames the container's directory for deletion, then sends `Hidden`. Waits for current users of its
+    /// files and blocks new ones until then.
     pub(crate) fn hide(&self, container: &Arc<Container>) {
         let (actions, id) = (self.clone(), container.id.clone());
         let has_run = container.run.started_at != 0;
@@ -93,7 +93,8 @@ impl Actions {
         hidden.is_ok()
     }
 
-    /// Erases files that are out of sight. As long as a record tells of their container a sign of its removal is left.
+    /// Deletes a hidden container directory. While the container's record exists, the empty directory stays
+    /// as a tombstone.
     pub(crate) fn erase(&self, id: &str, recorded: bool) {
         let (shared, id) = (Arc::clone(&self.shared), id.to_owned());
         self.shared.runtime.spawn_blocking(move || {
@@ -103,14 +104,14 @@ impl Actions {
         });
     }
 
-    /// Takes the ports and network elements of a running container again.
+    /// Reclaims a running container's ports and network resources after an engine restart.
     pub(crate) fn readopt(&self, id: &str, plan: &Plan) {
         if let Err(error) = self.shared.launcher.restore_ports(plan) {
-            tracing::error!(container = id, %error, "a running container was not taken over completely");
+            tracing::error!(container = id, %error, "cannot fully adopt a running container");
         }
     }
 
-    /// Ends a container that nobody knows.
+    /// Kills a container that has no record.
     pub(crate) fn kill_stray(&self, id: &str, runs: bool) {
         let killed = if runs {
             self.shared.launcher.signal(id, SIGKILL)
@@ -118,11 +119,11 @@ impl Actions {
             Ok(())
         };
         if let Err(error) = killed.and_then(|()| self.shared.launcher.forget(id)) {
-            tracing::error!(container = id, %error, "a stray container could not be ended");
+            tracing::error!(container = id, %error, "cannot kill a stray container");
         }
     }
 
-    /// Lets go of the host; tears down what was made of it when asked to, and ends these containers if they run.
+    /// Shuts down the launcher. With `teardown`, also kills running containers and removes the engine's host setup.
     pub(crate) fn shutdown(&self, teardown: bool, containers: &[Arc<Container>]) -> Result<(), ExecError> {
         if teardown {
             for container in containers {

@@ -1,4 +1,5 @@
-//! Containers that must never run twice: the keeper kills each at its deadline, which the gate postpones.
+//! Fencing for containers that must never run twice: the keeper kills each at its deadline, which the
+//! `StartGate` keeps extending.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, Weak};
@@ -11,7 +12,7 @@ use super::{Actions, Shared};
 use crate::model::error::{LaunchFailure, LaunchFailureKind};
 
 impl Actions {
-    /// Asks the gate whether a container may start, and returns its deadline.
+    /// Asks the `StartGate` whether a container may start, and returns its fencing deadline.
     pub(super) fn admit(&self, id: &str) -> Result<Option<Duration>, LaunchFailure> {
         if self.shared.gate.as_ref().is_some_and(|gate| gate.is_leaving(id)) {
             return Err(LaunchFailure {
@@ -22,7 +23,7 @@ impl Actions {
         self.deadline(id)
     }
 
-    /// The deadline with which a container starts, if it has one.
+    /// The container's fencing deadline, if any. Fails if it has passed.
     pub(crate) fn deadline(&self, id: &str) -> Result<Option<Duration>, LaunchFailure> {
         let deadline = self.shared.gate.as_ref().and_then(|gate| gate.deadline(id));
         if deadline.is_some_and(|deadline| deadline <= since_boot()) {
@@ -48,7 +49,7 @@ impl Actions {
         self.deadline(id).is_err()
     }
 
-    /// Tells the keeper of each later deadline from now on.
+    /// Spawns a task that forwards deadline extensions to the keeper.
     pub(crate) fn follow_deadlines(&self) {
         if let Some(gate) = &self.shared.gate {
             let following = follow(Arc::downgrade(&self.shared), gate.deadlines());
@@ -59,20 +60,20 @@ impl Actions {
 
 async fn follow(shared: Weak<Shared>, mut deadlines: watch::Receiver<BTreeMap<String, Duration>>) {
     let mut before = BTreeMap::new();
-    // The lease may have been renewed before the engine was there.
+    // The lease may have been renewed before the engine started.
     deadlines.mark_changed();
     while deadlines.changed().await.is_ok() {
         let Some(shared) = shared.upgrade() else { return };
         let current = deadlines.borrow_and_update().clone();
         let lifted = std::mem::replace(&mut before, current.clone()).into_keys();
         let mut changes: BTreeMap<String, Option<Duration>> = lifted.map(|id| (id, None)).collect();
-        // One that has started since the last renewal was in no list yet.
+        // Containers started since the last renewal are not in the previous map.
         changes.extend(without_deadline(&shared).into_iter().map(|id| (id, None)));
         changes.extend(current.into_iter().map(|(id, deadline)| (id, Some(deadline))));
         let update = tokio::task::spawn_blocking(move || {
             for (id, deadline) in changes {
                 if let Err(error) = shared.launcher.extend_deadline(&id, deadline) {
-                    tracing::warn!(container = id, %error, "the keeper has not heard of a later deadline");
+                    tracing::warn!(container = id, %error, "cannot extend the deadline in the keeper");
                 }
             }
         });

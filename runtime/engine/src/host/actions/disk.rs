@@ -1,4 +1,4 @@
-//! How much of the disk is whose.
+//! Disk usage of containers and images.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,18 +9,18 @@ use super::Actions;
 use crate::host::sizes::size;
 use crate::model::error::Failure;
 
-/// Where the changes of a container are, in its directory.
+/// The overlay upper directory, relative to the container's directory.
 const UPPER: &str = "upper";
 
 impl Actions {
-    /// Bytes of the files that a container has changed or made.
+    /// Size of a container's writable layer, in bytes.
     pub(crate) async fn writable_layer_size(&self, id: &str) -> Result<u64, Failure> {
         let (actions, id) = (self.clone(), id.to_owned());
         self.blocking(move || size(&actions.directory(&id).join(UPPER)))
             .await
     }
 
-    /// The same for several.
+    /// Sizes of several containers' writable layers, in bytes.
     pub(crate) async fn writable_layer_sizes(&self, ids: Vec<String>) -> Result<Vec<u64>, Failure> {
         let actions = self.clone();
         self.blocking(move || {
@@ -30,7 +30,7 @@ impl Actions {
         .await
     }
 
-    /// Bytes of every image by its id.
+    /// Image sizes in bytes, by image ID.
     pub(crate) async fn image_sizes(&self) -> Result<BTreeMap<String, u64>, Failure> {
         let images = self.with_images(ImageStore::list_existing).await?;
         Ok(images.into_iter().map(|image| (image.id, image.size)).collect())

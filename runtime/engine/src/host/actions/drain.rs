@@ -1,4 +1,4 @@
-//! Waiting before a stop: for the announcer, and for the connections that a container has.
+//! Drains a container before a stop: waits for deregistration, then for its connections to close.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,18 +12,20 @@ use crate::model::drain::{drain_time, open_connections};
 use crate::model::inputs::Input;
 use crate::model::registration::{Confirmed, InstanceState, Registration};
 
-/// Longest wait for the announcer. A store that is away must not hold up a stop; the keys go later then, or by their TTL.
+/// Timeout for deregistration. An unavailable store must not block a stop; the keys are then deleted later or
+/// expire by TTL.
 const DEREGISTER_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Between two looks at the connections.
+/// Poll interval for open connections.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How long nobody has to be connected before the rest of the time is let go: whoever has just read the address comes within it.
+/// Draining ends early after this long without connections, which is enough for a client that has just
+/// resolved the address.
 const IDLE_PERIOD: Duration = Duration::from_secs(1);
 
 impl Actions {
-    /// Waits until the announcer has taken the container out, and then for its connections, as long as its label says;
-    /// `Drained` comes back.
+    /// Waits for the announcer to deregister the container, then for its connections up to the time in its
+    /// drain label. Sends `Drained`.
     pub(crate) fn drain(
         &self,
         container: &Arc<Container>,
@@ -42,7 +44,7 @@ impl Actions {
                     .is_none_or(|announced| announced.registrations.iter().any(is_draining))
             });
             if timeout(DEREGISTER_TIMEOUT, announced).await.is_err() {
-                tracing::warn!(container = id, "stopping before its keys are known to be gone");
+                tracing::warn!(container = id, "stopping before deregistration is confirmed");
             }
             let time = drain_time(&container.config.labels).unwrap_or_default();
             if !time.is_zero() {
@@ -54,8 +56,8 @@ impl Actions {
     }
 }
 
-/// Returns when nobody has been connected for a while, the time is over, or the container has ended. Only TCP has connections
-/// that can be seen: a container with other ports has all of the time.
+/// Returns when the container is idle, the drain time is over or the container exits. Only TCP connections
+/// are visible, so other ports get the full drain time.
 async fn wait_until_idle(container: &Container, time: Duration) {
     let ports = container.ports();
     let tcp_only = ports.iter().all(|(_, protocol)| protocol == "tcp");
@@ -76,7 +78,7 @@ async fn wait_until_idle(container: &Container, time: Duration) {
     }
 }
 
-/// How many are open to the container's ports; none when its process has gone.
+/// Number of open connections to the container's ports; `None` if it has exited.
 async fn connections(pid: i64, ports: &[u16]) -> Option<usize> {
     let table = tokio::fs::read_to_string(format!("/proc/{pid}/net/tcp"))
         .await

@@ -1,4 +1,4 @@
-//! Starting another process in a container.
+//! Starts exec processes.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::model::error::{Failure, LaunchFailure, LaunchFailureKind};
 use crate::model::inputs::Input;
 
 impl Actions {
-    /// Starts another process in a container. How it went is told to the event loop too.
+    /// Starts an exec process and also reports the result to the event loop.
     pub(crate) async fn launch_exec(
         &self,
         container: &Arc<Container>,
@@ -31,7 +31,7 @@ impl Actions {
         };
         report(&self.shared.inputs, Input::ExecLaunched { id, result }).await;
         launched.map(drop).map_err(|failure| {
-            // The end of the container may have been quicker than the news of it.
+            // The container may have exited before its exit event arrived.
             if failure.kind == LaunchFailureKind::Host && has_exited(pid) {
                 Failure::ContainerNotRunning { id: container_id }
             } else {
@@ -42,7 +42,7 @@ impl Actions {
 
     fn launch_exec_blocking(&self, container: &Container, spec: &ExecSpec) -> Result<i64, LaunchFailure> {
         let shared = &self.shared;
-        // If the number is somebody else's by now, the keeper does not know the container any more either.
+        // PID reuse is harmless here: the keeper would no longer know the container and reject the exec.
         let root =
             Root::of_process(u32::try_from(container.run.pid).unwrap_or_default()).map_err(host_failure)?;
         let accounts = root.account_files().map_err(host_failure)?;
@@ -59,7 +59,7 @@ impl Actions {
         Ok(i64::from(started.pid))
     }
 
-    /// An exec that has begun cannot be launched.
+    /// Reports to the event loop that a pending exec cannot be launched.
     pub(crate) async fn exec_failed(&self, id: &str) {
         let result = Err(exec_exit_code(LaunchFailureKind::Host));
         let id = id.to_owned();
@@ -67,14 +67,14 @@ impl Actions {
     }
 }
 
-/// Nothing is left of a process but its exit code, if that.
+/// Whether a process is gone or a zombie.
 fn has_exited(pid: i64) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let state = stat.rsplit_once(')').map_or("", |(_, rest)| rest.trim_start());
     state.is_empty() || state.starts_with(['Z', 'X'])
 }
 
-/// What stands for an exec whose command did not start: Docker knows two kinds.
+/// Docker's exit code for an exec that failed to start: 126 or 127.
 fn exec_exit_code(kind: LaunchFailureKind) -> i64 {
     match kind {
         LaunchFailureKind::CommandNotFound => 127,

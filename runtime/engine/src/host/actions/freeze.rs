@@ -8,7 +8,7 @@ use crate::model::inputs::Input;
 use crate::model::lifecycle::Ticket;
 
 impl Actions {
-    /// Stops all processes of a container where they are; `Froze` comes back.
+    /// Freezes the container's cgroup, then sends `Froze`.
     pub(crate) fn freeze(&self, container: &Container, ticket: Ticket) {
         let (id, group) = (container.id.clone(), self.cgroup(container));
         self.spawn(move |actions| {
@@ -24,7 +24,7 @@ impl Actions {
         });
     }
 
-    /// Lets them go on; `Thawed` comes back.
+    /// Thaws the container's cgroup, then sends `Thawed`.
     pub(crate) fn thaw(&self, container: &Container, ticket: Option<Ticket>) {
         let (id, group) = (container.id.clone(), self.cgroup(container));
         self.spawn(move |actions| {
@@ -40,12 +40,12 @@ impl Actions {
         });
     }
 
-    /// Whether a container that runs is frozen. May block.
+    /// Whether a running container is frozen. May block.
     pub(crate) fn is_frozen(&self, container: &Container) -> bool {
         self.shared.launcher.is_frozen(&self.cgroup(container))
     }
 
-    /// The control group of a container, relative to the mount points.
+    /// The container's cgroup path, relative to the cgroup mounts.
     pub(crate) fn cgroup(&self, container: &Container) -> PathBuf {
         berth_plan::cgroup_of(&container.spec, &self.shared.cgroup_parent)
     }

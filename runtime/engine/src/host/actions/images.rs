@@ -1,4 +1,4 @@
-//! Questions to the image store.
+//! Async access to the image store.
 
 use std::panic::resume_unwind;
 use std::sync::Arc;
@@ -11,11 +11,11 @@ use super::Actions;
 use crate::model::error::Failure;
 use crate::model::image_names::ImageNames;
 
-/// As `nice` has it. A thread with it gets a tenth of what another one gets that wants the same processor.
+/// A nice value that gives a thread about a tenth of a normal thread's CPU share.
 const LOW_PRIORITY: i32 = 10;
 
 impl Actions {
-    /// Which image every name means.
+    /// Maps image names to image IDs.
     pub(crate) async fn image_names(&self) -> Result<ImageNames, Failure> {
         let images = self.with_images(ImageStore::list_existing).await?;
         let names = images.into_iter().flat_map(|image| {
@@ -27,12 +27,11 @@ impl Actions {
         })
     }
 
-    /// How many images there are.
     pub(crate) async fn image_count(&self) -> Result<usize, Failure> {
         Ok(self.with_images(ImageStore::list).await?.len())
     }
 
-    /// The image that a reference means.
+    /// Resolves an image reference.
     pub(crate) async fn image(&self, reference: &str) -> Result<Image, Failure> {
         let reference = reference.to_owned();
         self.with_images(move |images| images.resolve(&reference)).await
@@ -47,7 +46,8 @@ impl Actions {
         Ok(self.blocking(move || work(&shared.images)).await??)
     }
 
-    /// The same for work that takes seconds of processor time, as unpacking layers does: starts of containers go before it.
+    /// Like `with_images` at low priority, so that CPU-heavy work such as unpacking layers does not delay
+    /// container starts.
     pub(crate) async fn with_images_low_priority<T: Send + 'static>(
         &self,
         work: impl FnOnce(&ImageStore) -> Result<T, ImageError> + Send + 'static,
@@ -56,7 +56,7 @@ impl Actions {
             .await
     }
 
-    /// From now on, removes the layers of a removed image when its last save, push or build has ended.
+    /// Installs a hook that deletes a removed image's layers once the last save, push or build using them finishes.
     pub(crate) fn collect_unused_layers(&self) {
         let shared = Arc::downgrade(&self.shared);
         self.shared.images.on_unused_layers(move || {
@@ -70,11 +70,11 @@ impl Actions {
     }
 }
 
-/// Runs work on a thread of its own, which yields to others: one of the pool could not be raised again everywhere.
+/// Runs `work` on a dedicated low-priority thread, because a pool thread's priority cannot always be restored.
 fn run_low_priority<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     thread::scope(|scope| {
         let worker = scope.spawn(|| {
-            // On Linux this is the calling thread's alone. Where it is refused, the work is done all the same.
+            // On Linux this affects only the calling thread. Failure is harmless.
             let _ = setpriority_process(None, LOW_PRIORITY);
             work()
         });

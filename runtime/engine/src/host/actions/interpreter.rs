@@ -1,4 +1,5 @@
-//! Why a command cannot be found that is there: the kernel says the same of it and of the program that it asks for.
+//! Explains `ENOENT` for a command that exists: `execve` returns the same error if its interpreter or dynamic
+//! loader is missing.
 
 use std::path::Path;
 
@@ -11,11 +12,11 @@ use crate::host::mount_sources::{containing_mount, open_mount_source};
 use crate::model::container::Container;
 use crate::model::error::{LaunchFailure, LaunchFailureKind};
 
-/// What is read of a command, in bytes: the first line of a script, and where linkers name the loader of a program.
+/// Bytes to read from an executable: enough for the shebang line or the ELF interpreter path.
 const HEADER_BYTES: u64 = 4 << 10;
 
 impl Actions {
-    /// The failure of a start, with the program that is missing where the command itself is there.
+    /// Converts a launch error, naming the missing interpreter if the command itself exists.
     pub(super) fn start_failure(
         &self,
         error: LaunchError,
@@ -42,14 +43,14 @@ impl Actions {
     }
 }
 
-/// The same for a process in a container that runs, whose root is given.
+/// Like `start_failure`, for an exec in a running container.
 pub(super) fn exec_failure(error: LaunchError, plan: &Plan, directory: &Path, root: &Root) -> LaunchFailure {
     explain_not_found(error, plan, directory, |path| {
         root.read_prefix(path, HEADER_BYTES).ok()?
     })
 }
 
-/// Looks for the command as the kernel did, by a function that reads the beginning of a file.
+/// Searches the command's candidate paths to explain a not-found error; `read` returns a file's first bytes.
 fn explain_not_found(
     error: LaunchError,
     plan: &Plan,
@@ -76,7 +77,7 @@ fn explain_not_found(
     }
 }
 
-/// What a file asks for that is there and cannot be found.
+/// Describes the missing interpreter or loader named in an executable's header.
 fn missing_interpreter(header: &[u8]) -> Option<String> {
     if let Some(line) = header.strip_prefix(b"#!") {
         let line = line.split(|byte| matches!(byte, b'\n' | 0)).next()?;
@@ -87,8 +88,7 @@ fn missing_interpreter(header: &[u8]) -> Option<String> {
         let program = String::from_utf8_lossy(program);
         return Some(if program.ends_with('\r') {
             format!(
-                "its first line asks for {program:?}, since its lines end as those of Windows do: save it with the line ends \
-                 of Linux"
+                "its first line asks for {program:?}, because it has Windows (CRLF) line endings: convert them to LF"
             )
         } else {
             format!("its first line asks for {program:?}, which is not there")
@@ -112,7 +112,7 @@ mod tests {
         for (header, expected) in [
             (
                 &b"#!/bin/sh\r\necho\r\n"[..],
-                Some(r#"asks for "/bin/sh\r", since its lines end as those of Windows do"#),
+                Some(r#"asks for "/bin/sh\r", because it has Windows (CRLF) line endings"#),
             ),
             (
                 b"#! /bin/bash -e\n",

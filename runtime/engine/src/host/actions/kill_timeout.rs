@@ -1,4 +1,4 @@
-//! Waiting for the end of what was killed.
+//! Detects containers that do not exit after `SIGKILL`.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,17 +13,17 @@ use crate::host::stuck::{self, StuckProcess};
 use crate::model::container::{Container, RunState};
 use crate::model::inputs::Input;
 
-/// How long a killed process may wait for its storage before it counts as stuck.
+/// How long a killed process may be blocked on storage before it counts as stuck.
 const BLOCKED_IO_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long one may take to end that does not wait: it may have much memory to give back.
+/// Exit timeout for a killed process that is not blocked; freeing a lot of memory takes time.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Between two looks, and the longest that one takes.
+/// Interval between checks, and the timeout of each.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Actions {
-    /// Reports `Stuck` if a container that has been killed does not end.
+    /// Sends `Stuck` if a killed container does not exit.
     pub(crate) fn watch_killed(&self, container: &Arc<Container>, mut run: watch::Receiver<RunState>) {
         let (actions, container) = (self.clone(), Arc::clone(container));
         let exits = run.borrow().exits;
@@ -37,7 +37,7 @@ impl Actions {
         });
     }
 
-    /// What keeps a container from ending; found out when it has had its time.
+    /// Waits for the timeout, then returns why the container has not exited.
     async fn stuck_reason(&self, container: &Container) -> String {
         let started = Instant::now();
         sleep(BLOCKED_IO_TIMEOUT).await;
@@ -46,13 +46,13 @@ impl Actions {
                 return describe(&process, &container.spec.mounts);
             }
             if started.elapsed() >= EXIT_TIMEOUT {
-                return format!("it has had {} seconds for that", EXIT_TIMEOUT.as_secs());
+                return format!("timed out after {} seconds", EXIT_TIMEOUT.as_secs());
             }
             sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// The look itself may get stuck, too.
+    /// Has a timeout, because reading `/proc` can hang too.
     async fn stuck_process(&self, container: &Container) -> Option<StuckProcess> {
         let (shared, group) = (Arc::clone(&self.shared), self.cgroup(container));
         let scan = self.blocking(move || stuck::find(&shared.launcher.processes(&group).unwrap_or_default()));
@@ -63,14 +63,14 @@ impl Actions {
 fn describe(process: &StuckProcess, mounts: &[UserMount]) -> String {
     let StuckProcess { pid, name, file } = process;
     let Some(file) = file else {
-        return format!("process {pid} ({name}) waits for storage that does not answer");
+        return format!("process {pid} ({name}) waits for storage that is not responding");
     };
     let mount = describe_mount(file, mounts);
     let file = file.display();
-    format!("process {pid} ({name}) waits for {file}{mount}; it ends when that storage answers")
+    format!("process {pid} ({name}) waits for {file}{mount}; it will exit when that storage responds")
 }
 
-/// What is mounted where the file is, by the name that the user gave it.
+/// Names the volume or bind mount that contains a file.
 fn describe_mount(file: &Path, mounts: &[UserMount]) -> String {
     let containing = mounts.iter().filter(|mount| file.starts_with(&mount.target));
     match containing

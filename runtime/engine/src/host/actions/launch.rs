@@ -1,4 +1,4 @@
-//! Starting a container: root, ports, addresses, the plan, and the keeper.
+//! Starts a container: mounts the rootfs, assigns ports and addresses, builds the plan and passes it to the keeper.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
@@ -20,15 +20,14 @@ use crate::model::endpoints::published;
 use crate::model::error::{Failure, LaunchFailure, LaunchFailureKind};
 use crate::model::inputs::{Input, Launched, Recorded};
 
-/// The host's names and addresses.
 const HOSTS: &str = "/etc/hosts";
 
-/// All addresses of the host.
+/// The wildcard addresses.
 const ANY_IPV4: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 const ANY_IPV6: IpAddr = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
 
 impl Actions {
-    /// Starts the container; `Launched` comes back. Whoever looks at its files from outside waits for that news.
+    /// Starts the container, then sends `Launched`. External access to its files is locked until then.
     pub(crate) fn launch(&self, container: &Arc<Container>) {
         let (actions, container) = (self.clone(), Arc::clone(container));
         self.shared.runtime.spawn_blocking(move || {
@@ -51,7 +50,7 @@ impl Actions {
             if let Some((container, networks)) = recorded
                 && let Err(error) = shared.directories.write_record_backup(&container, &networks)
             {
-                tracing::debug!(container = container.id, %error, "there is no copy of its record");
+                tracing::debug!(container = container.id, %error, "cannot back up the container record");
             }
             drop(rootfs_lock);
         });
@@ -84,7 +83,7 @@ impl Actions {
         let facts = shared.current_host_info();
         let plan = berth_plan::plan(&container.spec, &facts, &placement).map_err(plan_failure)?;
         let recorded = self.record(&container.id, &plan, ports.clone())?;
-        // Before it runs: it may end in the same moment.
+        // Do this before the start, since the container may exit immediately.
         if let Some(held) = held {
             shared.roots.hold(&container.id, held);
         }
@@ -95,7 +94,7 @@ impl Actions {
             shared.roots.close(&container.id);
             self.start_failure(error, container, &plan)
         })?;
-        // Its ports are reserved by now.
+        // The ports are now reserved.
         drop(choice);
         if placement.resolver {
             self.serve_dns(&container.id);
@@ -112,7 +111,7 @@ impl Actions {
         Ok((launched, recorded))
     }
 
-    /// Begins to choose host ports. None that is in a long row is free, though a socket could have it.
+    /// Starts a host port allocation. Ports in a large published range count as taken even though `bind` would succeed.
     pub(super) fn begin_port_allocation(&self) -> PortAllocation {
         let shared = Arc::clone(&self.shared);
         let is_taken = move |protocol: &str, address, port| {
@@ -121,7 +120,8 @@ impl Actions {
         self.shared.ports.begin(is_taken)
     }
 
-    /// Begins with what takes the longest and waits for nothing else: the network, if the container gets one of its own.
+    /// Starts creating the container's network namespace, if it needs one. This comes first because it is the
+    /// slowest step and has no dependencies.
     fn begin_network(&self, container: &Container) -> Option<PendingNetwork> {
         let state = container.run.place.iter();
         let endpoint = state.flat_map(NetworkState::endpoints).next().cloned();
@@ -130,7 +130,7 @@ impl Actions {
         needs_namespace.then(|| PendingNetwork::start(endpoint, users))
     }
 
-    /// The root of a container, with the ids that its own users see.
+    /// Mounts a container's rootfs, ID-mapped if it has a user namespace.
     pub(crate) fn mount_layers(
         &self,
         container: &Container,
@@ -162,7 +162,7 @@ impl Actions {
         }
     }
 
-    /// The root of a container that does not run.
+    /// Mounts the rootfs of a stopped container.
     pub(crate) fn mount_root(&self, container: &Container) -> Result<Root, Failure> {
         let directory = self.directory(&container.id);
         let layers = self
@@ -172,11 +172,11 @@ impl Actions {
         Ok(self.mount_layers(container, layers)?)
     }
 
-    /// Makes the directory that a new container begins in, so that files can be put there before it runs. The disk need not have
-    /// it: a start makes it, too.
+    /// Creates a new container's working directory, so that files can be copied there before it starts. No
+    /// fsync is needed: a start creates it too.
     ///
     /// # Errors
-    /// [`Failure::Launch`] when something else is in its place.
+    /// [`Failure::Launch`] if the path exists and is not a directory.
     pub(crate) async fn create_working_dir(&self, container: Arc<Container>) -> Result<(), Failure> {
         let path = &container.spec.working_dir;
         let is_mounted = container
@@ -214,13 +214,13 @@ impl Actions {
         result
     }
 
-    /// The users of a container that has its own.
+    /// The container's user namespace, if its users are remapped.
     pub(crate) fn users_of(&self, container: &Container) -> Option<&UserRemap> {
         let users = self.shared.users.as_ref();
         users.filter(|_| !container.spec.host_users)
     }
 
-    /// The same, for what its files are on disk.
+    /// The container's remapped UID and GID ranges, for file ownership on disk.
     pub(crate) fn ids_of(&self, container: &Container) -> Option<IdMapping> {
         let map = self.users_of(container)?.map();
         Some(IdMapping {
@@ -231,7 +231,7 @@ impl Actions {
         })
     }
 
-    /// Has the plan's part on the host recorded, which is what may have to be undone, and waits for it.
+    /// Persists the plan's host steps, so that they can be undone, and waits for the write.
     fn record(&self, id: &str, plan: &Plan, ports: Vec<PortMapping>) -> Result<Recorded, LaunchFailure> {
         let stopping = || LaunchFailure {
             message: "the engine is shutting down".to_owned(),
@@ -301,15 +301,16 @@ impl Actions {
     }
 }
 
-/// Whether its files need not outlive a crash of the host: it goes when it ends, or what it leaves is flushed as a layer.
+/// Whether the container's files need not survive a host crash: it is auto-removed, or is a build step whose
+/// layer is synced separately.
 fn is_volatile(container: &Container) -> bool {
     container.host_config.auto_remove || container.config.labels.contains_key(STEP_LABEL)
 }
 
-/// Gives a host port to every published port that has none. The port is free now; the launch reserves it and fails
-/// if somebody was quicker.
+/// Assigns a free host port to each published port without one. The launch reserves it later and fails if it
+/// was taken in between.
 ///
-/// Nothing is published for a container that nothing leads to.
+/// A container without a routed endpoint publishes nothing.
 pub(super) fn choose_ports(
     container: &Container,
     ipv6: bool,
@@ -337,7 +338,7 @@ pub(super) fn choose_ports(
             continue;
         };
         let protocol = port.protocol.to_string();
-        // A port of all addresses is the same one in both families, and one of IPv4 alone where there is no other.
+        // A wildcard port has the same number for IPv4 and IPv6, and is IPv4-only on a host without IPv6.
         let ipv4_port = ports.last().filter(|previous| {
             let key = (previous.container_port, &previous.protocol);
             port.host_ip == ANY_IPV6
@@ -369,8 +370,8 @@ pub(super) fn choose_ports(
     Ok(ports)
 }
 
-/// Where the port at this place of the list is published; none for one of IPv6 that is left out. `bound` is what the network says for
-/// ports of which nobody has said where, `has_six` whether the container has an IPv6 address.
+/// The host address for `requested[index]`; `None` for a skipped IPv6 entry. `default_ip` is the network's
+/// default bind address, `has_ipv6` whether the container has an IPv6 address.
 fn host_address(
     requested: &[PublishedPort],
     index: usize,
@@ -387,7 +388,7 @@ fn host_address(
     }
     if is_unreachable {
         let message = format!(
-            "more than 4096 ports of [{}] lead only to a container with an IPv6 address",
+            "more than 4096 ports of [{}] require a container with an IPv6 address",
             port.host_ip
         );
         let kind = LaunchFailureKind::BadRequest;
@@ -399,7 +400,7 @@ fn host_address(
     Ok(Some(default_ip.filter(|_| is_wildcard).unwrap_or(port.host_ip)))
 }
 
-/// Whether these are one port of all addresses, in both families.
+/// Whether these are the IPv4 and IPv6 wildcard entries of the same port.
 fn is_dual_stack_pair(one: &PublishedPort, other: &PublishedPort) -> bool {
     let port = |port: &PublishedPort| (port.container_port, port.protocol, port.host_port, port.last_port);
     one.host_ip == ANY_IPV4 && other.host_ip == ANY_IPV6 && port(one) == port(other)

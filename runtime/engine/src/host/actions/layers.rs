@@ -1,4 +1,4 @@
-//! The files of images that are being built, changed without a container.
+//! Modifies the files of an image under construction without a container.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use super::Actions;
 use crate::model::error::Failure;
 
 impl Actions {
-    /// Has the files of a draft changed; what was changed is a layer. May block.
+    /// Runs `work` on an intermediate image's rootfs and captures the changes as a layer. May block.
     pub(crate) fn modify_build_rootfs<T>(
         &self,
         draft: &PendingImage,
@@ -23,14 +23,14 @@ impl Actions {
         Ok((result, images.commit_upper_dir(&upper, None)?))
     }
 
-    /// Mounts the files of a draft to be read; `directory` is empty, and needed as long as the root is. May block.
+    /// Mounts an intermediate image for reading. `directory` must be empty and outlive the mount. May block.
     pub(crate) fn mount_build_rootfs(&self, draft: &PendingImage, directory: &Path) -> Result<Root, Failure> {
         mount(self.shared.images.pending_image_layers(draft, directory)?)
     }
 }
 
 fn mount(mut layers: ContainerLayers) -> Result<Root, Failure> {
-    // The topmost one is for containers: it has the places of what is mounted in each.
+    // Skip the top (init) layer, which holds only the mount points that containers need.
     if layers.lower.len() > 1 {
         layers.lower.remove(0);
     }
@@ -38,7 +38,7 @@ fn mount(mut layers: ContainerLayers) -> Result<Root, Failure> {
         lower: layers.lower,
         upper: layers.upper,
         work: layers.work,
-        // What stays is flushed as a layer.
+        // The resulting layer is synced separately.
         volatile: true,
         label: None,
     });

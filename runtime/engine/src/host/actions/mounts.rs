@@ -1,4 +1,5 @@
-//! Mounts of a container before its start: missing directories, volumes to fill, and whether mounts can travel.
+//! Prepares a container's mounts before it starts: creates missing directories, populates volumes and checks
+//! mount propagation.
 
 use std::fs;
 use std::io;
@@ -14,7 +15,7 @@ use crate::host::volumes::RemovedVolume;
 use crate::model::container::Container;
 use crate::model::error::{LaunchFailure, LaunchFailureKind};
 
-/// The program of `--init`, and what it needs. It is put in its place when the first container asks for it.
+/// The `--init` binary and its dependencies, installed on first use.
 #[derive(Debug)]
 pub(crate) struct InitProgram {
     executable: PathBuf,
@@ -31,13 +32,13 @@ impl InitProgram {
         }
     }
 
-    /// Where it is, once it has been placed.
+    /// The install directory.
     pub(crate) fn directory(&self) -> &Path {
         &self.directory
     }
 
     fn install(&self) -> io::Result<()> {
-        // A panic in the middle leaves it to be placed again.
+        // After a panic the flag is still false, so the install is retried.
         let mut installed = self.installed.lock().unwrap_or_else(PoisonError::into_inner);
         if !*installed {
             berth_images::install_program(&self.executable, &self.directory)?;
@@ -51,7 +52,7 @@ impl Actions {
     pub(super) fn prepare_mounts(&self, container: &Container, root: &Root) -> Result<(), LaunchFailure> {
         if container.spec.init {
             self.shared.init.install().map_err(|error| LaunchFailure {
-                message: format!("placing the init program: {error}"),
+                message: format!("installing the init program: {error}"),
                 kind: LaunchFailureKind::Host,
             })?;
         }
@@ -67,7 +68,8 @@ impl Actions {
                         let owner = self.users_of(container).map(|users| users.map().root());
                         create_missing_dirs(path, owner).map_err(|error| failed(mount, &error))?;
                     }
-                    // Nobody has asked for it near the engine's data, where it does no harm if nothing travels.
+                    // Near the engine's data directory, slave propagation is a default and not the user's
+                    // request, so it need not work.
                     let data = &self.shared.facts.data_dir;
                     let overlaps_data_dir = data.starts_with(path) || path.starts_with(data);
                     if !overlaps_data_dir || *propagation != Propagation::Slave {
@@ -75,7 +77,7 @@ impl Actions {
                     }
                 }
                 MountSource::Volume(volume) => {
-                    // Somebody may have removed what a stopped container does not hold.
+                    // The volume may have been removed while the container was stopped.
                     let volumes = &self.shared.volumes;
                     volumes
                         .ensure(&volume.name, (&volume.labels, &volume.options), volume.anonymous)
@@ -95,7 +97,7 @@ impl Actions {
         Ok(())
     }
 
-    /// Removes the files of a volume that has been taken away.
+    /// Deletes the files of a removed volume in the background.
     pub(crate) fn erase_volume(&self, taken: RemovedVolume) {
         let shared = Arc::clone(&self.shared);
         self.shared.runtime.spawn_blocking(move || {
@@ -104,13 +106,13 @@ impl Actions {
         });
     }
 
-    /// Erases what another engine has taken away, while this one is at work.
+    /// Deletes, in the background, the leftover files of volumes that a previous engine removed.
     pub(crate) fn sweep_volumes(&self) {
         let shared = Arc::clone(&self.shared);
         self.shared.runtime.spawn_blocking(move || shared.volumes.sweep());
     }
 
-    /// An empty volume gets what the image has in its place, with owner and mode of the directory.
+    /// Populates an empty volume from the image's directory at the mount point, including its owner and mode.
     fn populate_volume(&self, name: &str, root: &Root, target: &Path) -> io::Result<()> {
         self.shared.volumes.populate(name, |to| {
             let Some(source) = root.directory(target)? else {
@@ -123,7 +125,7 @@ impl Actions {
     }
 }
 
-/// What is made belongs to root of the container, as Docker's does.
+/// Creates a missing bind source. As in Docker, new directories belong to the container's root user.
 fn create_missing_dirs(path: &Path, owner: Option<(u32, u32)>) -> io::Result<()> {
     let is_missing = |path: &Path| match fs::metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),

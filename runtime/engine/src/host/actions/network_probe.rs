@@ -1,4 +1,4 @@
-//! Asks a port whether it answers: by a connection, or by HTTP.
+//! TCP and HTTP health probes.
 
 use std::io;
 use std::net::SocketAddr;
@@ -8,16 +8,16 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// The first line of an answer is not longer, in bytes.
+/// Size limit of the HTTP status line.
 const MAX_STATUS_LINE_BYTES: usize = 4096;
 
-/// What is read behind that, in bytes, so that the other side can end in order. Nobody looks at it.
+/// Bytes read and discarded after the status line, so that the server can close cleanly.
 const MAX_DRAIN_BYTES: u64 = 64 << 10;
 
-/// How long that may take.
+/// Timeout for draining the rest of the response.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Whether somebody takes a connection. The words say how it went.
+/// Checks that a TCP connection succeeds. Both variants carry the probe's output.
 pub(super) async fn connect(address: SocketAddr) -> Result<String, String> {
     match TcpStream::connect(address).await {
         Ok(_) => Ok(format!("TCP {address}: connected")),
@@ -25,7 +25,7 @@ pub(super) async fn connect(address: SocketAddr) -> Result<String, String> {
     }
 }
 
-/// Whether a path is answered with a status from 200 to 399. No redirect is followed.
+/// Checks that a GET returns a status from 200 to 399. Redirects are not followed.
 pub(super) async fn get(address: SocketAddr, path: &str) -> Result<String, String> {
     let label = format!("GET http://{address}{path}");
     let exchange = async {
@@ -36,7 +36,7 @@ pub(super) async fn get(address: SocketAddr, path: &str) -> Result<String, Strin
         stream.write_all(request.as_bytes()).await?;
         let line = first_line(&mut stream).await?;
         let rest = async { tokio::io::copy(&mut stream.take(MAX_DRAIN_BYTES), &mut tokio::io::sink()).await };
-        // The answer is there, whatever becomes of the rest.
+        // The status line is enough; ignore errors while draining.
         drop(timeout(DRAIN_TIMEOUT, rest).await);
         Ok::<_, io::Error>(line)
     };
@@ -47,7 +47,7 @@ pub(super) async fn get(address: SocketAddr, path: &str) -> Result<String, Strin
     match status.and_then(|status| status.parse::<u16>().ok()) {
         Some(200..=399) => Ok(format!("{label}: {line}")),
         Some(_) => Err(format!("{label}: {line}")),
-        None => Err(format!("{label}: the answer is not HTTP")),
+        None => Err(format!("{label}: the response is not HTTP")),
     }
 }
 
@@ -74,7 +74,7 @@ mod tests {
 
     use super::*;
 
-    /// What comes of an answer. The listener is closed before the next one.
+    /// Probes a one-shot server that sends `response`.
     async fn probe_with_response(response: &'static [u8]) -> Result<String, String> {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address");
@@ -107,9 +107,12 @@ mod tests {
             ),
             (b"HTTP/1.1 503 Busy\r\n\r\n", Err("HTTP/1.1 503 Busy")),
             (b"HTTP/1.1 404 Not Found\n\n", Err("HTTP/1.1 404 Not Found")),
-            (b"SSH-2.0-x\r\n", Err("the answer is not HTTP")),
-            (b"", Err("the answer is not HTTP")),
-            (&[b'x'; 2 * MAX_STATUS_LINE_BYTES], Err("the answer is not HTTP")),
+            (b"SSH-2.0-x\r\n", Err("the response is not HTTP")),
+            (b"", Err("the response is not HTTP")),
+            (
+                &[b'x'; 2 * MAX_STATUS_LINE_BYTES],
+                Err("the response is not HTTP"),
+            ),
         ] {
             let actual = probe_with_response(response).await;
             let actual = actual.as_ref().map(String::as_str).map_err(String::as_str);
@@ -123,7 +126,7 @@ mod tests {
         let address = listener.local_addr().expect("an address");
         assert!(connect(address).await.is_ok());
         drop(listener);
-        let refused = connect(address).await.expect_err("nobody is there");
+        let refused = connect(address).await.expect_err("the port is closed");
         assert!(refused.contains("refused"), "{refused}");
         assert!(get(address, "/").await.is_err());
     }

@@ -1,4 +1,4 @@
-//! What networks need of the host: bridges, places of running containers, resolvers, and files that say where others are.
+//! Host-side network operations: bridges, endpoints of running containers, resolvers, `hosts` and `resolv.conf`.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -16,10 +16,10 @@ use crate::model::error::Failure;
 use crate::model::inputs::{Input, NetworkInput, Reply};
 use crate::model::networks::{Network, NetworkSpec, mac_of};
 
-/// Readable by everybody in the container.
+/// World-readable.
 const FILE_MODE: u32 = 0o644;
 
-/// What the host is to have for a network; `mtu` is the engine's, for networks without one of their own.
+/// Host configuration of a network; `mtu` is the engine's default.
 pub(crate) fn config(network: &Network, mtu: Option<u32>) -> NetworkConfig {
     NetworkConfig {
         bridge: BridgeConfig {
@@ -35,7 +35,7 @@ pub(crate) fn config(network: &Network, mtu: Option<u32>) -> NetworkConfig {
 }
 
 impl Actions {
-    /// Makes a network on the host; `Created` comes back.
+    /// Creates a network on the host and reports the result to the event loop.
     pub(crate) fn create_network(
         &self,
         network: Network,
@@ -58,18 +58,18 @@ impl Actions {
         });
     }
 
-    /// Makes a network that is on record again.
+    /// Recreates a stored network on the host.
     pub(crate) fn restore_network(&self, network: &Network) {
         if let Err(error) = self
             .shared
             .launcher
             .add_network(&config(network, self.shared.mtu))
         {
-            tracing::error!(network = network.name, %error, "a network cannot be used");
+            tracing::error!(network = network.name, %error, "cannot restore network");
         }
     }
 
-    /// Removes a network from the host; `Removed` comes back.
+    /// Removes a network from the host and reports the result to the event loop.
     pub(crate) fn drop_network(&self, network: &Network, reply: Reply<()>) {
         let (id, bridge) = (network.id.clone(), network.bridge.clone());
         self.spawn(move |actions| {
@@ -78,7 +78,7 @@ impl Actions {
         });
     }
 
-    /// Gives a running container a place that is on record; `Joined` comes back.
+    /// Connects a running container to a network with an already stored address, then sends `Joined`.
     pub(crate) fn join(&self, container: &Arc<Container>, address: Address, reply: Reply<()>) {
         let container = Arc::clone(container);
         self.spawn(move |actions| {
@@ -103,9 +103,9 @@ impl Actions {
                 Err(error) => Err(error.into()),
             };
             if let Err(failure) = published {
-                // What is not its own, or could not be led to it, it does not keep.
+                // Roll back the endpoint if the PID was reused or the ports could not be published.
                 if let Err(error) = launcher.leave(endpoint) {
-                    tracing::error!(container = container.id, %error, "a place that came to nothing is still there");
+                    tracing::error!(container = container.id, %error, "cannot roll back network endpoint");
                 }
                 return Err(failure);
             }
@@ -120,7 +120,7 @@ impl Actions {
         Ok(self.write_hosts_blocking(container)?)
     }
 
-    /// Takes a place, which is off the record already, from a running container; `Left` comes back.
+    /// Disconnects a running container from a network, then sends `Left`. Its record is already updated.
     pub(crate) fn leave(&self, container: &Arc<Container>, address: Address, reply: Reply<()>) {
         let container = Arc::clone(container);
         self.spawn(move |actions| {
@@ -142,7 +142,7 @@ impl Actions {
             if removed.routed {
                 launcher.release_ports(&container.id);
             }
-            // The first of the others leads on; in a network that leads nowhere its route does no harm.
+            // Move the default route to the first remaining endpoint; that is harmless on an internal network.
             let mut rest = container.run.place.iter().flat_map(NetworkState::endpoints);
             if let Some(next) = rest.next() {
                 let still_runs = || self.check_running(&container.id);
@@ -151,14 +151,14 @@ impl Actions {
             if removed.routed
                 && let Err(failure) = self.publish_ports(container)
             {
-                // It has left all the same; what somebody else has taken meanwhile is not its own any more.
-                tracing::error!(container = container.id, error = %failure, "the ports of a container lead nowhere");
+                // The disconnect still succeeded; the host ports may have been taken in the meantime.
+                tracing::error!(container = container.id, error = %failure, "cannot republish the container's ports");
             }
         }
         Ok(self.write_hosts_blocking(container)?)
     }
 
-    /// Has the ports of a running container lead to its first place, if that leads somewhere and they lead nowhere yet.
+    /// Publishes a running container's ports on its first endpoint, if that is routed and they are not yet published.
     fn publish_ports(&self, container: &Container) -> Result<(), Failure> {
         let state = container.run.place.as_ref();
         let Some(first) = state.filter(|state| state.ports.is_empty()) else {
@@ -189,12 +189,12 @@ impl Actions {
         Ok(())
     }
 
-    /// Writes the hosts file of a running container again.
+    /// Rewrites a running container's `/etc/hosts`.
     pub(crate) fn write_hosts(&self, container: &Arc<Container>) {
         let (actions, container) = (self.clone(), Arc::clone(container));
         self.shared.runtime.spawn_blocking(move || {
             if let Err(error) = actions.write_hosts_blocking(&container) {
-                tracing::error!(container = container.id, %error, "the hosts file of a container is not up to date");
+                tracing::error!(container = container.id, %error, "cannot update the container's hosts file");
             }
         });
     }
@@ -206,20 +206,20 @@ impl Actions {
         let text = berth_plan::hosts(&container.spec, state.endpoints(), &state.links, self.shared.host);
         let path = self.directory(&container.id).join("hosts");
         match berth_exec::write_file(&path, FILE_MODE, &text) {
-            // It is being removed, with all its files.
+            // The container is being removed.
             Err(_) if !path.exists() => Ok(()),
             written => written,
         }
     }
 
-    /// Answers a container that has just started, if it has a resolver.
+    /// Starts serving DNS for a newly started container, if it has its own resolver.
     pub(super) fn serve_dns(&self, id: &str) {
         if let Some(sockets) = self.shared.launcher.take_dns_sockets(id) {
             self.shared.resolvers.serve(id, sockets);
         }
     }
 
-    /// Serves the IPv6 ports of a running container that the kernel does not lead to it.
+    /// Starts userland proxies for the published IPv6 ports that the kernel does not forward.
     pub(crate) fn relay(&self, container: &Container, ports: &[PortMapping]) {
         let endpoint = container
             .run
@@ -246,8 +246,8 @@ impl Actions {
         self.shared.relays.serve(&container.id, endpoint.address, sockets);
     }
 
-    /// Has the containers of the engine's own network answered, if there are names for them. Where that cannot be they ask
-    /// the host's servers, as without.
+    /// Starts the default bridge's resolver if service names are enabled. If that fails, containers use the
+    /// host's DNS servers.
     pub(crate) fn start_bridge_resolver(&self, default_network: &Network) {
         let resolvers = &self.shared.resolvers;
         let Some(address) = default_network.name_server() else {
@@ -261,13 +261,13 @@ impl Actions {
         match self.shared.launcher.open_bridge_resolver(&endpoint) {
             Ok(sockets) => resolvers.serve_default_bridge(sockets),
             Err(error) => {
-                tracing::error!(%error, "containers of the default network get no names of services")
+                tracing::error!(%error, "cannot serve service names on the default network")
             }
         }
     }
 
-    /// Has a running container of the engine's own network ask the engine, or the host's servers while there is none. Other
-    /// servers, which the user has written there, stay.
+    /// Points the `resolv.conf` of a running container on the default bridge at the engine, or at the host's
+    /// servers while the engine is down. Servers added by the user are kept.
     pub(crate) fn switch_nameservers(&self, container: &Container, with_engine: bool) {
         let state = container.run.place.as_ref();
         let on_default_bridge = state.is_some_and(|state| {
@@ -294,11 +294,11 @@ impl Actions {
             return;
         };
         if let Err(error) = berth_exec::write_file(&path, FILE_MODE, &text) {
-            tracing::error!(container = container.id, %error, "the name servers of a container are not up to date");
+            tracing::error!(container = container.id, %error, "cannot update the container's name servers");
         }
     }
 
-    /// Takes the resolver of the engine's own network from its bridge.
+    /// Stops the default bridge's resolver and removes its interface.
     pub(crate) fn stop_bridge_resolver(&self) {
         let resolvers = &self.shared.resolvers;
         if let Some(IpAddr::V4(address)) = resolvers.bridge_resolver() {
@@ -308,12 +308,12 @@ impl Actions {
                 .launcher
                 .close_bridge_resolver(&resolver_interface(address))
             {
-                tracing::error!(%error, "the resolver of the default network is still there");
+                tracing::error!(%error, "cannot remove the default network's resolver");
             }
         }
     }
 
-    /// Has a running container plugged in again should somebody take its bridge away.
+    /// Registers a running container's endpoints, so that they are reattached if its bridge is deleted.
     pub(crate) fn track_endpoints(&self, container: &Container) {
         let endpoints = container.run.place.iter().flat_map(NetworkState::endpoints);
         if let Ok(pid) = running_pid(container) {
@@ -324,21 +324,21 @@ impl Actions {
         }
     }
 
-    /// Answers a running container again.
+    /// Reopens and serves a running container's DNS sockets.
     pub(crate) fn reopen_dns(&self, container: &Container) {
         let reopened = running_pid(container).and_then(|pid| self.shared.launcher.reopen_dns_sockets(pid));
         let sockets = reopened.and_then(|sockets| self.check_running(&container.id).map(|()| sockets));
         match sockets {
             Ok(sockets) => self.shared.resolvers.serve(&container.id, sockets),
             Err(error) => {
-                tracing::error!(container = container.id, %error, "the names of a container are not resolved");
+                tracing::error!(container = container.id, %error, "cannot serve DNS for the container");
             }
         }
     }
 }
 
 impl Actions {
-    /// Leads a running container to its linked services again.
+    /// Reopens the listeners for a running container's linked services.
     pub(crate) fn reopen_services(&self, container: &Container) {
         let ports = container
             .run
@@ -356,13 +356,13 @@ impl Actions {
                 self.shared.service_links.serve(&container.id, sockets, permits);
             }
             Err(error) => {
-                tracing::error!(container = container.id, %error, "a container does not reach its linked services");
+                tracing::error!(container = container.id, %error, "cannot reopen the container's service links");
             }
         }
     }
 }
 
-/// The host's end of the resolver's pair: the address is nobody else's on this host.
+/// Host-side name of the resolver's veth pair, derived from its address, which is unique on this host.
 fn resolver_interface(address: Ipv4Addr) -> String {
     format!("vethdns{:08x}", u32::from(address))
 }
@@ -391,7 +391,7 @@ fn running_pid(container: &Container) -> Result<u32, ExecError> {
 }
 
 impl NetworkState {
-    /// What of it is on the host.
+    /// The endpoints that exist on the host.
     pub(crate) fn endpoints(&self) -> impl Iterator<Item = &Endpoint> {
         self.addresses().filter_map(|address| address.endpoint.as_ref())
     }

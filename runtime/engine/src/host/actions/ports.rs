@@ -1,4 +1,4 @@
-//! Host ports that nobody asked for by number: each goes to one launch only.
+//! Allocates ephemeral host ports, so that concurrent launches never get the same one.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -6,18 +6,18 @@ use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// How often another port is asked for when a launch under way has that one already. There are some ten thousand, and
-/// no more launches at a time than there are threads for them.
+/// Attempts to find a port that no concurrent launch has picked. There are tens of thousands of ports, and at
+/// most one launch per thread.
 const MAX_ATTEMPTS: u32 = 256;
 
-/// The ports of launches under way: between the choice and the reservation the kernel would give them away again.
+/// Ports picked by launches in progress. Until they are reserved, the kernel could hand them out again.
 #[derive(Debug, Default)]
 pub(crate) struct PortAllocator(Arc<Mutex<BTreeSet<u16>>>);
 
-/// Says whether a port is somebody's though no socket has it, by protocol, address and number.
+/// Whether a protocol, address and port are in use even though no socket is bound.
 type IsTaken = Box<dyn Fn(&str, IpAddr, u16) -> bool>;
 
-/// The ports of one launch. They may be chosen again when it is dropped; by then they are reserved, or not needed.
+/// The ports picked for one launch. Released on drop, by which time they are reserved or unneeded.
 pub(super) struct PortAllocation {
     all: Arc<Mutex<BTreeSet<u16>>>,
     own: Vec<u16>,
@@ -25,7 +25,7 @@ pub(super) struct PortAllocation {
 }
 
 impl PortAllocator {
-    /// Begins the choice of a launch.
+    /// Starts the allocation for one launch.
     pub(super) fn begin(&self, is_taken: impl Fn(&str, IpAddr, u16) -> bool + 'static) -> PortAllocation {
         PortAllocation {
             all: Arc::clone(&self.0),
@@ -36,10 +36,10 @@ impl PortAllocator {
 }
 
 impl PortAllocation {
-    /// A port that is free now and that no other launch has chosen: one of these, or any if they begin with 0.
+    /// Picks a free port that no other launch has picked: from `ports`, or any if the range starts at 0.
     ///
     /// # Errors
-    /// When the kernel has none.
+    /// If no port is free.
     pub(super) fn free_port(
         &mut self,
         protocol: &str,
@@ -71,7 +71,7 @@ impl PortAllocation {
         if (self.is_taken)(protocol, address, bound.port()) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
-        // A panic elsewhere has left nothing half-done here: every change is one insertion or removal.
+        // Poisoning is harmless: every change is a single insert or remove.
         let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
         if !all.insert(bound.port()) {
             return Err(io::ErrorKind::AlreadyExists.into());

@@ -1,4 +1,4 @@
-//! Probes of health, each with a limit of time: another process in the container, a port, or a file.
+//! Runs health probes (exec, TCP, HTTP or heartbeat file), each with a timeout.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -20,30 +20,30 @@ use crate::model::inputs::{Input, PendingExec};
 
 const SIGKILL: i32 = 9;
 
-/// The exit code that stands for a port or a file that is not as it should be.
+/// Exit code reported for a failed TCP, HTTP or file probe.
 const FAILURE_EXIT_CODE: i64 = 1;
 
-/// One thing to try now.
+/// A probe that is due to run.
 #[derive(Debug)]
 pub(crate) enum DueProbe {
-    /// Launch this in the container.
+    /// Run this exec in the container.
     Run(Box<PendingExec>),
-    /// Open a connection.
+    /// Open a TCP connection.
     Connect(SocketAddr),
-    /// Ask for a path by HTTP.
+    /// Send an HTTP GET.
     Get { address: SocketAddr, path: String },
-    /// Look whether a file of the container has been written to within so many nanoseconds.
+    /// Check that a file in the container was modified in the last `within` nanoseconds.
     HeartbeatFile {
         container: Arc<Container>,
         within: i64,
         path: String,
     },
-    /// It cannot be tried, for this reason.
+    /// The probe cannot run, for this reason.
     Unavailable(String),
 }
 
 impl DueProbe {
-    /// The exec that it is.
+    /// The exec ID, for an exec probe.
     fn exec(&self) -> Option<String> {
         match self {
             Self::Run(pending) => Some(pending.handle.exec.id.clone()),
@@ -53,7 +53,7 @@ impl DueProbe {
 }
 
 impl Actions {
-    /// Reports `ProbeDue` after so many nanoseconds.
+    /// Sends `ProbeDue` after the given delay.
     pub(crate) fn arm_probe(&self, id: &str, number: u64, nanos: i64) {
         let (inputs, id) = (self.shared.inputs.clone(), id.to_owned());
         self.shared.runtime.spawn(async move {
@@ -62,7 +62,7 @@ impl Actions {
         });
     }
 
-    /// Reports `DampingOver` after so long.
+    /// Sends `DampingOver` after the given delay.
     pub(crate) fn arm_damping(&self, id: &str, rest: Duration) {
         let (inputs, id) = (self.shared.inputs.clone(), id.to_owned());
         self.shared.runtime.spawn(async move {
@@ -71,7 +71,7 @@ impl Actions {
         });
     }
 
-    /// Runs the probes of a check side by side; `Probed` comes back, with the first failure if there is one.
+    /// Runs a health check's probes concurrently, then sends `Probed` with the first failure, if any.
     pub(crate) fn probe(&self, id: &str, number: u64, timeout: i64, due: Vec<DueProbe>) {
         let (actions, id) = (self.clone(), id.to_owned());
         self.shared.runtime.spawn(async move {
@@ -99,7 +99,7 @@ impl Actions {
         });
     }
 
-    /// The exit code and the output of a probe, or what stands for them.
+    /// Runs one probe and returns its exit code and output, synthesized for non-exec probes.
     async fn execute_probe(&self, probe: DueProbe, limit: i64) -> (i64, String) {
         let attempt = async {
             match probe {
@@ -138,7 +138,7 @@ impl Actions {
         }
     }
 
-    /// Whether a container, or somebody else, has written to its file lately.
+    /// Checks that the container's heartbeat file was modified recently.
     async fn check_heartbeat_file(
         &self,
         container: Arc<Container>,
@@ -199,7 +199,7 @@ impl Actions {
     }
 }
 
-/// Reads to the end, and keeps the beginning.
+/// Reads to EOF, keeping only the first `MAX_OUTPUT` bytes.
 async fn read_capped(live: &mut AttachedOutput, output: &mut Vec<u8>) -> Result<(), Failure> {
     let mut chunk = BytesMut::new();
     while live.read(&mut chunk).await? > 0 {

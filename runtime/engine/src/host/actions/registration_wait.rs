@@ -1,4 +1,4 @@
-//! Waiting after a start: whoever has asked for it looks for the container next, and is to find it.
+//! Delays the response to a start until the container is registered, so that the caller can discover it immediately.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -12,10 +12,10 @@ use crate::model::inputs::Reply;
 use crate::model::lifecycle::Outcome;
 use crate::model::registration::{Confirmed, Registration};
 
-/// Longest wait for the announcer. A store that hangs costs one start so much, and those after it nothing.
+/// Timeout for registration. A hung store delays only one start; later starts do not wait.
 const REGISTER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Whether others find a container as it is now, or nobody can say when they will.
+/// Whether the container's current endpoints are registered, or the store is not responding and waiting is pointless.
 fn is_settled(announced: &Confirmed, container: &Registration) -> bool {
     let is_current = |entry: &Registration| entry.is_found() && entry.endpoints == container.endpoints;
     announced.as_ref().is_none_or(|announced| {
@@ -27,7 +27,7 @@ fn is_settled(announced: &Confirmed, container: &Registration) -> bool {
 }
 
 impl Actions {
-    /// Answers when others find a container, when it has ended, or when that takes too long.
+    /// Replies once the container is registered or has exited, or on timeout.
     pub(crate) fn reply_when_registered(
         &self,
         container: Registration,
@@ -77,7 +77,10 @@ mod tests {
         };
         let web = container("web");
         assert!(is_settled(&None, &web) && is_settled(&announced(&["a", "web"], false), &web));
-        assert!(is_settled(&announced(&[], true), &web), "the store is away");
+        assert!(
+            is_settled(&announced(&[], true), &web),
+            "the store is unavailable"
+        );
         let before = announced(&["a"], false);
         assert!(!is_settled(&before, &web));
         before

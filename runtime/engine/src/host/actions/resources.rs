@@ -1,4 +1,4 @@
-//! What running containers use and what runs in them, and other limits for them.
+//! Resource usage, process lists and limit updates of running containers.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::model::processes::Process;
 use crate::model::update::merged;
 
 impl Actions {
-    /// What has to be written for these options. Pure and quick: the event loop calls it itself.
+    /// Plans the cgroup writes for a limit update. Pure and fast, so the event loop calls it directly.
     pub(crate) fn limit_changes(
         &self,
         container: &Container,
@@ -37,7 +37,7 @@ impl Actions {
         )?)
     }
 
-    /// Changes the limits of a container that runs; `LimitsChanged` comes back.
+    /// Updates a running container's limits, then sends `LimitsChanged`.
     pub(crate) fn change_limits(
         &self,
         id: &str,
@@ -54,20 +54,20 @@ impl Actions {
         });
     }
 
-    /// What a running container has used so far.
+    /// Cumulative resource usage of a running container.
     pub(crate) async fn usage(&self, container: &Container) -> Result<Usage, Failure> {
         let (shared, group) = (Arc::clone(&self.shared), self.cgroup(container));
         Ok(self.blocking(move || shared.launcher.usage(&group)).await??)
     }
 
-    /// One look at what a running container uses.
+    /// Takes one stats sample of a running container.
     pub(crate) async fn sample(&self, container: &Arc<Container>) -> Result<Sample, Failure> {
         let (actions, container) = (self.clone(), Arc::clone(container));
         self.blocking(move || {
             let group = actions.cgroup(&container);
             let usage = actions.shared.launcher.usage(&group)?;
             let sample = stats::sample(usage, &container);
-            // The counters of its interfaces were taken by the number of its process.
+            // The network counters were read by PID, so discard them if the PID may have been reused.
             Ok(match actions.check_running(&container.id) {
                 Ok(()) => sample,
                 Err(_) => sample.without_networks(),
@@ -76,7 +76,7 @@ impl Actions {
         .await?
     }
 
-    /// What runs in a container, in the order of its numbers.
+    /// The container's processes, sorted by PID.
     pub(crate) async fn processes(&self, container: &Container) -> Result<Vec<Process>, Failure> {
         let (shared, group) = (Arc::clone(&self.shared), self.cgroup(container));
         self.blocking(move || {

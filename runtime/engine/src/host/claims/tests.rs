@@ -1,4 +1,4 @@
-//! Whose directories and containers are.
+//! Tests of directory and container ownership.
 
 use std::time::UNIX_EPOCH;
 
@@ -33,13 +33,13 @@ fn containers_of_another_data_dir_are_reported() {
     };
     let owner =
         |data: &str| fs::write(at("keeper").join(OWNER_FILE), at(data).as_os_str().as_bytes()).unwrap();
-    // Nobody was there before.
+    // No previous owner.
     assert_eq!(owned("a", &["one", "nobodys"]), None);
     owner("a");
     assert_eq!(owned("a", &["one"]), None);
     assert_eq!(owned("b", &["nobodys", "one"]), Some(("one".to_owned(), at("a"))));
     assert_eq!(owned("c", &["one"]), Some(("one".to_owned(), at("a"))));
-    // It ended before the other engine came.
+    // The first container exited before the other engine started.
     assert_eq!(owned("b", &["two"]), None);
     owner("b");
     assert_eq!(owned("a", &["two"]), Some(("two".to_owned(), at("b"))));

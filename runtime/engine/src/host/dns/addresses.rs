@@ -1,4 +1,4 @@
-//! Which addresses the containers of an engine have, for others in its process.
+//! Looks up containers by IP address, for other components in the engine's process.
 
 use std::net::IpAddr;
 
@@ -6,18 +6,18 @@ use tokio::sync::watch;
 
 use super::NameTable;
 
-/// The containers of an engine by their addresses, as they come and go. An engine that answers for no names knows none.
+/// A live map from IP address to container. Empty if the engine serves no DNS names.
 #[derive(Debug, Clone)]
 pub struct ContainerAddresses(pub(super) watch::Receiver<NameTable>);
 
 impl ContainerAddresses {
-    /// The id of the container that has an address now, in whatever network.
+    /// The ID of the container that currently has this address, on any network.
     #[must_use]
     pub fn container_at(&self, address: IpAddr) -> Option<String> {
         self.0.borrow().container_at(address).map(str::to_owned)
     }
 
-    /// Returns when something has changed; false when the engine is gone.
+    /// Waits for a change; returns false once the engine has stopped.
     pub async fn changed(&mut self) -> bool {
         self.0.changed().await.is_ok()
     }

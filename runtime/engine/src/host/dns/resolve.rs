@@ -1,4 +1,4 @@
-//! A question in, an answer out, or the word that somebody else has to be asked. Pure.
+//! Resolves a DNS query from the name table, or decides to forward it. No I/O.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -11,21 +11,21 @@ use hickory_resolver::proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use super::round_robin::RoundRobin;
 use super::table::NameTable;
 
-/// Seconds that an answer may be kept: Docker's number. Addresses change.
+/// Record TTL in seconds, the same as Docker's.
 const TTL: u32 = 600;
 
-/// What becomes of a question.
+/// The result of resolving a query locally.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// This is the answer.
+    /// The encoded response.
     Answer(Vec<u8>),
-    /// Nobody here knows.
+    /// Not a local name; forward the query.
     Ask,
-    /// It is no question.
+    /// Not a valid query.
     Ignore,
 }
 
-/// Answers a question of a container. `stream` when the answer may be of any length.
+/// Resolves a container's query. `is_tcp` lifts the UDP size limit.
 pub(super) fn resolve_local(
     (table, round_robin): (&NameTable, &RoundRobin),
     container: &str,
@@ -60,7 +60,7 @@ pub(super) fn resolve_local(
     }
 }
 
-/// What an address is called.
+/// Handles a reverse (PTR) query.
 fn reverse_lookup(
     table: &NameTable,
     container: &str,
@@ -78,7 +78,7 @@ fn reverse_lookup(
     }
 }
 
-/// The records of the kind that was asked for: a name that has none of it is known all the same.
+/// The records of the requested type. An empty result means NODATA, not NXDOMAIN.
 fn records(query: &Query, addresses: &BTreeSet<IpAddr>) -> Vec<Record> {
     let record = |address: &IpAddr| {
         let data = match (address, query.query_type) {
@@ -196,7 +196,7 @@ mod tests {
             panic!("no answer")
         };
         let message = Message::from_vec(&bytes).expect("an answer");
-        // The number has two names.
+        // Compare numerically: BADVERS and BADSIG share a code.
         let code = u16::from(message.metadata.response_code);
         assert_eq!(code, u16::from(ResponseCode::BADVERS));
     }
@@ -218,13 +218,13 @@ mod tests {
         };
         for last in 1..=3 {
             assert_eq!(first("Many.", RecordType::A), Some(format!("10.0.0.{last}")));
-            // Clients ask for both kinds, and for other names.
+            // Queries for AAAA or for other names must not advance the rotation.
             assert_eq!(first("many.", RecordType::AAAA), None);
             assert_eq!(first("web.", RecordType::A).as_deref(), Some("10.0.0.2"));
         }
     }
 
-    /// Whatever a container sends, nothing panics, and what is answered is an answer.
+    /// Arbitrary input never panics, and every response is a valid DNS message.
     #[test]
     fn fuzzed_queries_are_handled() {
         let (table, round_robin) = (table(), RoundRobin::default());

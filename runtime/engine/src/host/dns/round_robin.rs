@@ -1,4 +1,4 @@
-//! Whose turn it is where several containers have one name.
+//! Round-robin ordering of DNS records for names shared by several containers.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
@@ -6,21 +6,21 @@ use std::sync::{Mutex, PoisonError};
 use hickory_resolver::proto::op::Query;
 use hickory_resolver::proto::rr::RecordType;
 
-/// Names whose turns are counted; with one more all begin anew.
+/// Limit on tracked names; beyond it all counters are reset.
 const MAX_NAMES: usize = 4096;
 
-/// How often each name was answered, by the kind of address that was asked for: clients ask for both kinds in turn.
+/// Query counters per name and record type. Types are counted separately because clients alternate A and AAAA.
 #[derive(Debug, Default)]
 pub(super) struct RoundRobin(Mutex<HashMap<(String, RecordType), usize>>);
 
 impl RoundRobin {
-    /// Has the list begin with another one each time.
+    /// Rotates the list by one more position on each call.
     pub(super) fn rotate<T>(&self, query: &Query, list: &mut [T]) {
         if list.len() < 2 {
             return;
         }
         let name = query.name.to_lowercase().to_ascii();
-        // The map is changed by whole entries only.
+        // Poisoning is harmless: entries are only changed whole.
         let mut counters = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if counters.len() >= MAX_NAMES {
             counters.clear();

@@ -1,4 +1,4 @@
-//! Answers containers on their sockets until the task is aborted.
+//! Serves DNS to containers over UDP and TCP until the task is aborted.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,41 +21,41 @@ use super::resolve::{Outcome, resolve_local};
 use super::round_robin::RoundRobin;
 use super::table::NameTable;
 
-/// Questions of one container that are being answered; further ones are dropped, and asked again by whoever asks.
+/// In-flight UDP queries per container. Excess queries are dropped; the client retries.
 const MAX_CONCURRENT_QUERIES: usize = 1024;
 
-/// Streams of one container; further ones wait to be accepted, or are closed where several containers ask.
+/// TCP connections per container. Excess ones wait in the backlog, or are closed on the shared resolver.
 const MAX_CONNECTIONS_PER_CONTAINER: usize = 64;
 
-/// Streams of all containers that ask at one place; further ones wait to be accepted.
+/// Total TCP connections of the shared resolver; excess ones wait in the backlog.
 const MAX_SHARED_CONNECTIONS: usize = 1024;
 
-/// Containers that are counted each for itself; beyond that, those that ask nothing are forgotten.
+/// Number of tracked clients at which idle ones are evicted.
 const MAX_TRACKED_CLIENTS: usize = 1024;
 
-/// How long a stream may say nothing, or take nothing.
+/// Read and write timeout of a TCP connection.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The longest question, in bytes: a longer datagram is cut, and no question then; a stream ends with it.
+/// Query size limit. A longer datagram is truncated and ignored; a longer TCP query closes the connection.
 const MAX_QUERY_BYTES: usize = 4096;
 
-/// How often a question is asked again when something had to be found out for it. Once is enough, unless services change.
+/// Attempts for a service query that must wait for a lookup. One retry suffices unless services change meanwhile.
 const MAX_LOOKUP_ATTEMPTS: usize = 3;
 
-/// The pause after a socket has failed, so that a lasting failure does not take all of a processor.
+/// Delay after a socket error, to avoid a busy loop.
 const ERROR_BACKOFF: Duration = Duration::from_millis(100);
 
-/// Who asks.
+/// The containers that a resolver serves.
 #[derive(Debug, Clone)]
 pub(super) enum DnsClient {
     /// A container, by its id.
     Container(Arc<str>),
-    /// Those of the engine's own network, known by their addresses.
+    /// The containers on the default bridge, identified by source address.
     Neighbours,
 }
 
 impl DnsClient {
-    /// Whose share a question from this address takes. A container alone has one, whichever of its addresses it asks from.
+    /// The quota key for a source address. A single container has one quota for all of its addresses.
     fn quota_key(&self, from: IpAddr) -> IpAddr {
         match self {
             Self::Container(_) => Ipv4Addr::UNSPECIFIED.into(),
@@ -64,7 +64,7 @@ impl DnsClient {
     }
 }
 
-/// Who asks, and by what it is answered.
+/// A resolver's client and data sources.
 #[derive(Debug, Clone)]
 pub(super) struct Resolver {
     pub(super) client: DnsClient,
@@ -74,7 +74,7 @@ pub(super) struct Resolver {
     pub(super) round_robin: Arc<RoundRobin>,
 }
 
-/// What each container may have at once, so that one keeps no other out.
+/// Per-container concurrency limits, so that one container cannot starve the others.
 #[derive(Debug)]
 struct Quotas {
     per_client: usize,
@@ -89,7 +89,7 @@ impl Quotas {
         }
     }
 
-    /// None when it has all of its share.
+    /// Returns `None` if the client has exhausted its quota.
     fn take(&mut self, from: IpAddr) -> Option<OwnedSemaphorePermit> {
         if self.taken.len() >= MAX_TRACKED_CLIENTS {
             let per_client = self.per_client;
@@ -113,7 +113,7 @@ pub(super) async fn serve(resolver: Resolver, sockets: DnsSockets) {
             );
         }
         Err(error) => {
-            tracing::error!(asker = ?resolver.client, %error, "the resolver of containers cannot be served");
+            tracing::error!(asker = ?resolver.client, %error, "cannot start the container DNS resolver");
         }
     }
 }
@@ -126,7 +126,7 @@ impl Resolver {
             DnsClient::Neighbours => by_address(),
         };
         let Some(container) = container else {
-            // Somebody else who reaches the bridge, as the host does.
+            // Not a container: for example the host, which can also reach the bridge.
             return error_response(query, ResponseCode::Refused);
         };
         let local = resolve_local(
@@ -178,7 +178,7 @@ impl Resolver {
 
 async fn serve_udp(resolver: Resolver, socket: Arc<UdpSocket>) {
     let mut quotas = Quotas::new(MAX_CONCURRENT_QUERIES);
-    // Ends with this future: no answer outlives its container.
+    // Dropping this future aborts the tasks, so that none outlives its container.
     let mut tasks = JoinSet::new();
     let mut buffer = vec![0; MAX_QUERY_BYTES];
     loop {
@@ -205,7 +205,7 @@ async fn serve_udp(resolver: Resolver, socket: Arc<UdpSocket>) {
 
 async fn send(socket: &UdpSocket, response: &[u8], to: SocketAddr) {
     if let Err(error) = socket.send_to(response, to).await {
-        tracing::debug!(%error, "an answer was not sent");
+        tracing::debug!(%error, "cannot send DNS response");
     }
 }
 
@@ -229,7 +229,7 @@ async fn serve_tcp(resolver: Resolver, listener: TcpListener) {
                 let resolver = resolver.clone();
                 connections.spawn(async move {
                     if let Err(error) = serve_connection(&resolver, from.ip(), stream).await {
-                        tracing::debug!(%error, "a stream of questions ended");
+                        tracing::debug!(%error, "DNS connection closed");
                     }
                     drop(quota);
                     drop(permit);
@@ -248,12 +248,12 @@ async fn serve_connection(resolver: &Resolver, from: IpAddr, mut stream: TcpStre
         let Some(response) = resolver.resolve(from, &query?, true).await else {
             return Ok(());
         };
-        // Who does not take its answer has no place here either.
+        // Also disconnect a client that does not read its response.
         timeout(IDLE_TIMEOUT, write_message(&mut stream, &response)).await??;
     }
 }
 
 async fn back_off(resolver: &Resolver, error: &io::Error) {
-    tracing::debug!(asker = ?resolver.client, %error, "a socket of a resolver failed");
+    tracing::debug!(asker = ?resolver.client, %error, "resolver socket error");
     tokio::time::sleep(ERROR_BACKOFF).await;
 }

@@ -1,4 +1,4 @@
-//! Which names a container may know, and what they stand for. Pure.
+//! The DNS name table: which names each container can resolve, and their addresses. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -8,61 +8,60 @@ use berth_plan::ipam::overlap;
 
 use crate::model::networks::masked6;
 
-/// The names of all networks, and who sees which of them.
+/// DNS names of all networks, and their visibility to each container.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct NameTable {
-    /// By id of the container that asks.
+    /// Keyed by the ID of the querying container.
     pub(crate) views: BTreeMap<String, DnsView>,
-    /// By id of the network, then by name in lower case.
+    /// Keyed by network ID, then by lowercase name.
     pub(crate) names: BTreeMap<String, BTreeMap<String, BTreeSet<IpAddr>>>,
-    /// By id of the network: what an address is called.
+    /// Reverse lookup names, keyed by network ID and address.
     pub(crate) addresses: BTreeMap<String, BTreeMap<IpAddr, String>>,
-    /// All containers, by each of their addresses.
+    /// Containers, keyed by each of their addresses.
     pub(crate) by_address: BTreeMap<IpAddr, Arc<ContainerEndpoints>>,
-    /// Where containers reach the host.
+    /// The host's address as seen from containers.
     pub(crate) host: Option<IpAddr>,
-    /// Those of all networks: the first address and the length of the prefix.
+    /// Subnets of all networks, as network address and prefix length.
     pub(crate) subnets: Vec<(Ipv4Addr, u8)>,
     pub(crate) subnets6: Vec<(Ipv6Addr, u8)>,
 }
 
-/// Where a container is.
+/// A container's addresses and published ports.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ContainerEndpoints {
-    /// Its id.
+    /// The container ID.
     pub(crate) container: String,
-    /// Its networks, by id, and its addresses there.
+    /// Pairs of network ID and the container's address on it.
     pub(crate) addresses: Vec<(String, IpAddr)>,
-    /// Its ports, and where each is published on the host.
+    /// Container ports and the host addresses they are published on.
     pub(crate) published: Vec<(u16, SocketAddr)>,
 }
 
-/// What one container sees.
+/// The DNS names and servers visible to one container.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct DnsView {
-    /// The networks that it is in, by id and name.
+    /// The container's networks, as ID and name.
     pub(crate) networks: Vec<(String, String)>,
-    /// Names that only it has: what they stand for.
+    /// Aliases visible only to this container.
     pub(crate) aliases: BTreeMap<String, BTreeSet<IpAddr>>,
-    /// Where other names are asked for, where the host asks if there are none of its own; nowhere in a network that
-    /// leads nowhere.
+    /// Upstream DNS servers. Empty means the host's servers; `None` means no forwarding (internal network).
     pub(crate) servers: Option<Vec<IpAddr>>,
 }
 
-/// What one container adds to the table.
+/// One container's contribution to the name table.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Entry {
     pub(crate) endpoints: Arc<ContainerEndpoints>,
-    /// Its names in each network, by id of the network.
+    /// The container's names, per network ID.
     pub(crate) names: Vec<(String, BTreeSet<String>)>,
-    /// What its addresses are called.
+    /// The name returned by reverse lookups.
     pub(crate) ptr_name: String,
-    /// None where it is in no network that is there.
+    /// `None` if the container is on no existing network.
     pub(crate) view: Option<DnsView>,
 }
 
 impl Entry {
-    /// Each network where it has names, with its addresses there.
+    /// Yields network, names and address for each address on a network where the container has names.
     fn named(&self) -> impl Iterator<Item = (&String, &BTreeSet<String>, IpAddr)> {
         self.names.iter().flat_map(|(network, names)| {
             let addresses = self.endpoints.addresses.iter();
@@ -73,7 +72,7 @@ impl Entry {
 }
 
 impl NameTable {
-    /// Adds what a container has.
+    /// Adds a container's names and addresses.
     pub(crate) fn insert(&mut self, entry: &Entry) {
         for (network, names, address) in entry.named() {
             let ptr_names = self.addresses.entry(network.clone()).or_default();
@@ -90,7 +89,7 @@ impl NameTable {
         }
     }
 
-    /// Takes out what a container had, but for addresses that another one has by now.
+    /// Removes a container's entries, except for addresses already reassigned to another container.
     pub(crate) fn remove(&mut self, entry: &Entry) {
         for (network, names, address) in entry.named() {
             let remove_ptr = |ptr_names: &mut BTreeMap<IpAddr, String>| {
@@ -128,7 +127,7 @@ impl NameTable {
         self.views.remove(&entry.endpoints.container);
     }
 
-    /// The addresses of a name; none when nobody has it. Names are compared without regard to case.
+    /// Resolves a name for a container, ignoring case; `None` if it is unknown.
     pub(crate) fn find(&self, container: &str, name: &str) -> Option<BTreeSet<IpAddr>> {
         let view = self.views.get(container)?;
         let name = name.trim_end_matches('.').to_lowercase();
@@ -147,7 +146,7 @@ impl NameTable {
         Some(found).filter(|found| !found.is_empty())
     }
 
-    /// The name of an address, with that of its network.
+    /// Reverse lookup: returns `name.network`.
     pub(crate) fn name_of(&self, container: &str, address: IpAddr) -> Option<String> {
         let view = self.views.get(container)?;
         view.networks.iter().find_map(|(id, network)| {
@@ -156,12 +155,12 @@ impl NameTable {
         })
     }
 
-    /// Where a container asks for names that are nobody's here.
+    /// A container's upstream DNS servers.
     pub(crate) fn servers(&self, container: &str) -> Option<&[IpAddr]> {
         self.views.get(container)?.servers.as_deref()
     }
 
-    /// Whether an address belongs to a network of containers.
+    /// Whether an address is in a container subnet.
     pub(crate) fn is_in_container_subnet(&self, address: IpAddr) -> bool {
         match address {
             IpAddr::V4(address) => self.subnets.iter().any(|subnet| overlap(*subnet, (address, 32))),
@@ -179,8 +178,9 @@ impl NameTable {
             .map(|endpoints| endpoints.container.as_str())
     }
 
-    /// Where a container reaches what somebody else reaches at `place`: another one in a network that both are in, or at a
-    /// port that is published; everything else as it is, unless the container is in a network that leads nowhere.
+    /// Translates `target` to an address that the container can reach. Another container is reached on a
+    /// shared network or through a published port. External addresses are unchanged, but unreachable from an
+    /// internal network.
     pub(crate) fn reachable_address(&self, container: &str, target: SocketAddr) -> Option<SocketAddr> {
         let view = self.views.get(container)?;
         let has_egress = view.servers.is_some();
@@ -251,7 +251,7 @@ mod tests {
             table.views.insert(container.to_owned(), view);
         }
         let check = |target: &str| {
-            let target: SocketAddr = target.parse().expect("a place");
+            let target: SocketAddr = target.parse().expect("an address");
             ["one", "two", "three", "closed"].map(|container| {
                 let found = table.reachable_address(container, target);
                 found.map_or("-".to_owned(), |found| found.to_string())

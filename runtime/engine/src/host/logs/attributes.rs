@@ -1,4 +1,4 @@
-//! What a log says of its container beside the lines: its tag, and labels and variables that were chosen.
+//! Container attributes in logs: the tag and selected labels and environment variables.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use regex::Regex;
 use crate::model::container::Container;
 use crate::model::names::SHORT_ID_LEN;
 
-/// What is no letter of a query, but for blanks, which become a plus.
+/// Characters to percent-encode in a query string. Spaces become `+` instead.
 const QUERY: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'_')
@@ -16,7 +16,7 @@ const QUERY: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'~')
     .remove(b' ');
 
-/// A tag: Docker's words in braces stand for the container.
+/// Expands a Docker log tag template such as `{{.Name}}`.
 pub(crate) fn tag(container: &Container, template: &str) -> String {
     let short = |id: &str| {
         let digits = id.strip_prefix("sha256:").unwrap_or(id);
@@ -47,7 +47,7 @@ pub(crate) fn tag(container: &Container, template: &str) -> String {
     tag + rest
 }
 
-/// The labels and variables that the options of the log name.
+/// The labels and environment variables selected by the log options.
 pub(crate) fn extra_attributes(container: &Container) -> BTreeMap<String, String> {
     let options = &container.host_config.log_config.config;
     let option = |name: &str| options.get(name).map_or("", String::as_str);
@@ -75,7 +75,7 @@ pub(crate) fn extra_attributes(container: &Container) -> BTreeMap<String, String
     chosen
 }
 
-/// What `logs --details` puts before each line.
+/// The line prefix for `logs --details`.
 #[must_use]
 pub fn details(container: &Container) -> String {
     let mut all = extra_attributes(container);

@@ -1,22 +1,22 @@
-//! What readers that wait for their clients keep of files that are gone from the disk otherwise.
+//! Limits the disk space of deleted log files that slow readers keep open.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Most that all readers together keep so, in bytes. Beyond it a reader misses lines, which it is told.
+/// Total for all readers. Beyond it a reader loses lines and is notified.
 pub(super) const MAX_RETAINED_BYTES: u64 = 1 << 30;
 
-/// A file counts as no less than this: each takes a descriptor, too.
+/// Minimum charge per file, since each also uses a descriptor.
 pub(super) const MIN_BYTES_PER_FILE: u64 = 4 << 20;
 
-/// What is kept now. The disk and the descriptors are the same for all readers of the process.
+/// Bytes currently retained. Process-wide, because all readers share the disk and descriptors.
 static RETAINED_BYTES: AtomicU64 = AtomicU64::new(0);
 
-/// The part of one reader.
+/// One reader's share of the budget.
 #[derive(Debug, Default)]
 pub(super) struct DiskReservation(u64);
 
 impl DiskReservation {
-    /// Keeps this much from now on. False, and as before, if it is more than before and there is no room for it.
+    /// Resizes the reservation. Returns false and changes nothing if growing would exceed the budget.
     pub(super) fn set(&mut self, requested: u64) -> bool {
         let current = self.0;
         let changed = RETAINED_BYTES.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |retained| {

@@ -1,5 +1,5 @@
-//! The files of one log, oldest first: `NAME.2`, `NAME.1`, `NAME`. The keeper renames full ones while they are read, and removes
-//! the oldest.
+//! Reads a rotated log, oldest file first: `NAME.2`, `NAME.1`, `NAME`. The keeper may rename and delete files
+//! concurrently.
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
@@ -15,44 +15,44 @@ use super::disk_budget::{DiskReservation, MIN_BYTES_PER_FILE};
 use super::{MAX_RECORD_BYTES, Record};
 use crate::model::clock;
 
-/// How much of a file is searched at a time.
+/// Block size for backward scans.
 const BLOCK_BYTES: usize = 64 * 1024;
 
-/// Files of one log that are looked for; a log has no more.
+/// The maximum number of files in one log.
 const MAX_FILES: usize = 1001;
 
-/// What a read came to.
+/// The result of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReadOutcome {
-    /// So many bytes of the same file.
+    /// This many bytes were read from the current file.
     Bytes(usize),
-    /// The next bytes are another file's, and so many lines between the two are gone.
+    /// Moved on to the next file; this many lines in between were lost.
     NextFile(u64),
-    /// There is no more at present.
+    /// No more data for now.
     End,
 }
 
-/// Where a line of a log begins. It holds as long as its file is there, under whichever name.
+/// Position of a line in a log. Stays valid when its file is renamed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct LogPosition {
     inode: u64,
-    /// When the file was made, in nanoseconds: the number of one that is gone is soon another one's.
+    /// The file's creation time in nanoseconds, to guard against inode reuse.
     made: i64,
     pub(super) offset: u64,
-    /// How many lines the log had before, where that is known.
+    /// The number of preceding log lines, if known.
     line: Option<u64>,
 }
 
-/// Where to begin.
+/// Where to start reading.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Start {
-    /// With the first line that is kept.
+    /// At the oldest retained line.
     First,
-    /// With the last so many lines.
+    /// At the last N lines.
     Tail(u64),
-    /// Not long before the first line of this time. Lines from before the clock was set back may be passed over.
+    /// Shortly before the first line with this time. Lines written before the clock was set back may be skipped.
     Since(i64),
-    /// So many lines after a place; the reader has to leave them out itself, if it is there.
+    /// N lines after a position. If the position still exists, reading starts there and the caller skips the N lines.
     After(LogPosition, u64),
 }
 
@@ -60,25 +60,25 @@ pub(super) enum Start {
 #[derive(Debug)]
 pub(super) struct LogFiles {
     path: PathBuf,
-    /// The one that is being read.
+    /// The current file.
     file: File,
-    /// Bytes of it that have been read.
+    /// Read offset in the current file.
     position: u64,
-    /// The lines of the log up to there. None where that is not known, as after a search for the last lines.
+    /// Log line number at `position`; `None` if unknown, as after a tail seek.
     line: Option<u64>,
-    /// Those after it.
+    /// The newer files, oldest first.
     next: VecDeque<File>,
-    /// Files that come later belong to it as well.
+    /// Also read files created later.
     follow: bool,
     reservation: DiskReservation,
-    /// Lines that are gone before the first one that is read.
+    /// Lines lost before the first line read.
     missing: u64,
-    /// Lines of files that were given up, if nothing else tells how many there were.
+    /// Lines in dropped files that have no line-count attribute.
     dropped_lines: u64,
 }
 
 impl LogFiles {
-    /// Opens all of them; none when there is no log.
+    /// Opens all files of a log; `None` if there are none.
     pub(super) fn open(path: &Path, start: Start, follow: bool) -> io::Result<Option<Self>> {
         let mut files = newest_first(path, None)?;
         let (mut position, mut line, mut missing) = (0, None, 0);
@@ -120,17 +120,17 @@ impl LogFiles {
         }))
     }
 
-    /// Reads what comes next.
+    /// Reads the next bytes, following rotation.
     pub(super) fn read(&mut self, buffer: &mut [u8]) -> io::Result<ReadOutcome> {
         if self.missing > 0 {
             return Ok(ReadOutcome::NextFile(std::mem::take(&mut self.missing)));
         }
-        // Whoever reads slowly may be overtaken, too.
+        // Rotation can overtake a slow reader, so open new files now.
         self.retain_new_files()?;
         let mut count = self.file.read(buffer)?;
         if count == 0 && self.next.is_empty() {
             if self.file.metadata()?.len() < self.position {
-                // It was full, and has been emptied.
+                // The file was full and has been truncated.
                 self.file.rewind()?;
                 self.position = 0;
                 let before = lines_before(&self.file);
@@ -142,7 +142,7 @@ impl LogFiles {
             if self.next.is_empty() {
                 return Ok(ReadOutcome::End);
             }
-            // What was written between the last read and the renaming.
+            // Pick up data written between the last read and the rename.
             count = self.file.read(buffer)?;
         }
         if count > 0 {
@@ -153,7 +153,7 @@ impl LogFiles {
         Ok(ReadOutcome::NextFile(self.advance()?))
     }
 
-    /// Where the last so many bytes that were read begin. There must be whole lines before them only.
+    /// The position `unused` bytes before the read offset, which must be a line start.
     pub(super) fn log_position(&self, unused: usize) -> io::Result<LogPosition> {
         let file = self.file.metadata()?;
         Ok(LogPosition {
@@ -164,14 +164,14 @@ impl LogFiles {
         })
     }
 
-    /// Opens what has come since the last look, so that it is still there when it is wanted. Files that are removed meanwhile go on to
-    /// take room on the disk, of which there is only so much for that: then the oldest are given up.
+    /// Opens newly rotated files, so that they stay readable after deletion. Deleted open files count against
+    /// a disk budget; beyond it the oldest are dropped.
     pub(super) fn retain_new_files(&mut self) -> io::Result<()> {
         if !self.follow || !self.open_newer()? {
             return Ok(());
         }
         while !self.reservation.set(self.deleted_bytes()?) {
-            // What still has its name takes no room of its own.
+            // Dropping a file that is still linked would free no space.
             if self
                 .next
                 .front()
@@ -190,7 +190,7 @@ impl LogFiles {
         Ok(())
     }
 
-    /// What the removed ones take.
+    /// Total size of the open files that have been deleted.
     fn deleted_bytes(&self) -> io::Result<u64> {
         std::iter::once(&self.file)
             .chain(&self.next)
@@ -198,7 +198,7 @@ impl LogFiles {
             .sum()
     }
 
-    /// Files that have come after the last one that is known. As long as that is the newest, this costs one look at its name.
+    /// Opens files newer than the last known one. Costs a single `stat` if the log has not rotated.
     fn open_newer(&mut self) -> io::Result<bool> {
         let known = identity(self.next.back().unwrap_or(&self.file))?;
         if fs::metadata(&self.path).is_ok_and(|newest| (newest.dev(), newest.ino()) == known) {
@@ -210,7 +210,7 @@ impl LogFiles {
         Ok(found)
     }
 
-    /// Begins with the next file. How many lines between the two are gone.
+    /// Moves to the next file and returns the number of lines lost in between.
     fn advance(&mut self) -> io::Result<u64> {
         let Some(file) = self.next.pop_front() else {
             return Ok(0);
@@ -231,12 +231,12 @@ impl LogFiles {
     }
 }
 
-/// How many lines there are between the last one that was read and the first one that comes.
+/// The number of lines between the last one read and the next available one.
 fn line_gap(read: Option<u64>, next: Option<u64>) -> u64 {
     read.zip(next).map_or(0, |(read, next)| next.saturating_sub(read))
 }
 
-/// What a file takes on the disk that only its readers keep there.
+/// Disk space charged for a file that is deleted but still open.
 fn retained_size(file: &File) -> io::Result<u64> {
     let file = file.metadata()?;
     Ok(if file.nlink() == 0 {
@@ -252,11 +252,11 @@ fn identity(file: &File) -> io::Result<(u64, u64)> {
 }
 
 fn created_at(file: &Metadata) -> i64 {
-    // Some file systems do not know.
+    // Some file systems have no creation time.
     file.created().map_or(0, clock::nanos)
 }
 
-/// Which of the files has a place.
+/// Index of the file that contains a position.
 fn find(files: &[File], position: LogPosition) -> io::Result<Option<usize>> {
     for (number, file) in files.iter().enumerate() {
         let file = file.metadata()?;
@@ -268,7 +268,7 @@ fn find(files: &[File], position: LogPosition) -> io::Result<Option<usize>> {
     Ok(None)
 }
 
-/// All that are there, or those that are newer than one, while the keeper may rename them.
+/// Opens all of a log's files, or those newer than `newer_than`, tolerating concurrent rotation.
 fn newest_first(path: &Path, newer_than: Option<(u64, u64)>) -> io::Result<Vec<File>> {
     let mut files: Vec<File> = Vec::new();
     let mut seen = Vec::new();
@@ -293,14 +293,14 @@ fn newest_first(path: &Path, newer_than: Option<(u64, u64)>) -> io::Result<Vec<F
                         seen.push(identity);
                         files.push(file);
                     }
-                    // It was renamed meanwhile, and what was met since is newer: that is for the next look.
+                    // The file was renamed during the scan. Files opened since are newer; leave them for the next scan.
                     Some(index) => {
                         seen.truncate(index + 1);
                         files.truncate(index + 1);
                     }
                 }
             }
-            // While files are renamed one name is free.
+            // During rotation one name may be missing.
             Err(error) if error.kind() == io::ErrorKind::NotFound && holes == 0 => holes = 1,
             Err(error) if error.kind() == io::ErrorKind::NotFound => break,
             Err(error) => return Err(error),
@@ -309,7 +309,7 @@ fn newest_first(path: &Path, newer_than: Option<(u64, u64)>) -> io::Result<Vec<F
     Ok(files)
 }
 
-/// Leaves those that have the last lines. Gives the place in the first of them where these begin.
+/// Keeps only the files with the last `lines` lines, and returns the start offset in the oldest.
 fn skip_to_tail(files: &mut Vec<File>, mut lines: u64) -> io::Result<u64> {
     for number in 0..files.len() {
         let (start, missing) = tail_start(&mut files[number], lines)?;
@@ -322,7 +322,7 @@ fn skip_to_tail(files: &mut Vec<File>, mut lines: u64) -> io::Result<u64> {
     Ok(0)
 }
 
-/// Leaves those that have lines of a time or later. Gives a place in the first of them before these.
+/// Keeps only the files with lines at or after `time`, and returns an offset before them in the oldest.
 fn skip_to_time(files: &mut Vec<File>, time: i64) -> io::Result<u64> {
     for number in 0..files.len() {
         if let Some(offset) = offset_before(&mut files[number], time)? {
@@ -333,8 +333,8 @@ fn skip_to_time(files: &mut Vec<File>, time: i64) -> io::Result<u64> {
     Ok(0)
 }
 
-/// Where a line begins that is earlier than a time; none if all are later. Each step back from the end is as long as all before it, so
-/// that the way costs no more than reading what comes after it.
+/// Offset of some line older than `time`, if any. Searches backwards in doubling steps, so it costs no more
+/// than reading the rest.
 fn offset_before(file: &mut File, time: i64) -> io::Result<Option<u64>> {
     let end = file.seek(SeekFrom::End(0))?;
     let mut back = BLOCK_BYTES as u64;
@@ -348,7 +348,7 @@ fn offset_before(file: &mut File, time: i64) -> io::Result<Option<u64>> {
     }
 }
 
-/// The first whole line after a place, and when it was written.
+/// Offset and timestamp of the first complete line after `start`.
 fn line_after(file: &mut File, start: u64) -> io::Result<Option<(u64, i64)>> {
     file.seek(SeekFrom::Start(start))?;
     let mut reader = BufReader::new(file).take(2 * MAX_RECORD_BYTES as u64);
@@ -363,13 +363,13 @@ fn line_after(file: &mut File, start: u64) -> io::Result<Option<(u64, i64)>> {
     Ok(written.map(|written| (offset, written)))
 }
 
-/// Where the last `lines` lines of a file begin, found by reading backwards, and how many lines it lacks.
+/// Scans backwards for the start of the last `lines` lines. Also returns how many lines the file falls short.
 fn tail_start(file: &mut File, lines: u64) -> io::Result<(u64, u64)> {
     let mut end = file.seek(SeekFrom::End(0))?;
     if lines == 0 {
         return Ok((end, 0));
     }
-    // The newline that ends the last line begins none.
+    // The final newline does not start a line.
     let mut missing = lines.saturating_add(1);
     let mut block = vec![0u8; BLOCK_BYTES];
     while end > 0 {

@@ -1,7 +1,7 @@
-//! Lines that go to the host's log as well: the drivers `syslog` and `journald`.
+//! Forwards container logs for the `syslog` and `journald` drivers.
 //!
-//! The lines are on disk first, as those of every container, so `logs` shows them too. From there they are sent, in order
-//! and at least once: while nobody takes them they wait, as long as the files are kept. What is removed before is told of.
+//! Lines go to disk first, so `logs` works too, and are then forwarded in order, at least once. If the
+//! destination is down they wait until rotation deletes them; any loss is reported.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -18,12 +18,12 @@ use super::{Batch, LogOptions, read_from};
 use crate::model::clock;
 use crate::model::container::{Container, RunState};
 
-/// Between two tries to reach whoever takes lines.
+/// Retry interval while the log destination is unreachable.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// How often it is noted down how far the lines have come.
+/// How often the forwarding position is saved.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Sends what a container writes, as long as it is there. Where an earlier engine has stopped is where it goes on.
+/// Forwards a container's log until the container is removed, resuming from the saved checkpoint.
 pub(crate) async fn forward_log(container: Arc<Container>, log: PathBuf, mut run: watch::Receiver<RunState>) {
     let Some(target) = LogTarget::for_container(&container) else {
         return;
@@ -42,7 +42,7 @@ pub(crate) async fn forward_log(container: Arc<Container>, log: PathBuf, mut run
     }
 }
 
-/// Sends what is there, and what comes until the end of the run. None when the engine or the container goes.
+/// Forwards the log until the container exits. `None` on engine shutdown or container removal.
 async fn send_run(mut forwarder: Forwarder, log: &Path, run: watch::Receiver<RunState>) -> Option<Forwarder> {
     loop {
         let (start, since) = forwarder.resume();
@@ -79,13 +79,13 @@ async fn send_run(mut forwarder: Forwarder, log: &Path, run: watch::Receiver<Run
     }
 }
 
-/// How far the lines have come.
+/// How much of the log has been forwarded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 enum Checkpoint {
-    /// So many lines from a place on.
+    /// This many lines after a position.
     From { place: LogPosition, lines: u64 },
-    /// Up to this time, and some with the same one: all that earlier engines noted.
+    /// Legacy format: up to this time, including some lines with that exact time.
     Until(i64),
 }
 
@@ -95,17 +95,17 @@ struct Forwarder {
     checkpoint_path: PathBuf,
     checkpointed_at: Instant,
     sent: Option<Checkpoint>,
-    /// Where the log is read again, until the first line from there has come.
+    /// The resume position, until the first batch arrives.
     resumed: Option<LogPosition>,
-    /// Lines that come again, and were sent before.
+    /// Already forwarded lines to skip after resuming.
     lines_to_skip: u64,
-    /// It was said that lines wait.
+    /// The current outage has been logged.
     warned: bool,
     id: String,
 }
 
 impl Forwarder {
-    /// Goes on where the note beside the log says.
+    /// Resumes from the checkpoint file next to the log.
     fn new(id: &str, target: LogTarget, log: &Path) -> Self {
         let checkpoint_path = log.with_extension("sent");
         let sent = std::fs::read(&checkpoint_path).ok();
@@ -122,7 +122,7 @@ impl Forwarder {
         }
     }
 
-    /// Where to begin to read, and from which time on.
+    /// The start position and `since` time to resume reading from.
     fn resume(&mut self) -> (Start, Option<i64>) {
         (self.resumed, self.lines_to_skip) = (None, 0);
         match self.sent {
@@ -135,11 +135,11 @@ impl Forwarder {
         }
     }
 
-    /// Sends a batch, however long that takes. None when the engine or the container goes.
+    /// Sends a batch, retrying indefinitely. `None` on engine shutdown or container removal.
     async fn send_batch(mut self, batch: Batch, run: &watch::Receiver<RunState>) -> Option<Self> {
         let Batch { mut frames, position } = batch;
         if let Some(position) = position {
-            // If the file is gone, all that comes is new.
+            // If the checkpoint's file is gone, no lines need skipping.
             if self.resumed.take().is_some_and(|resumed| resumed != position) {
                 self.lines_to_skip = 0;
             }
@@ -165,10 +165,9 @@ impl Forwarder {
         Some(self)
     }
 
-    /// Sends lines until nobody takes them any more; how many bytes of the batch are done with. What does not stand in the log does
-    /// not count.
+    /// Sends lines until one fails and returns the bytes consumed. Synthetic notices do not advance the checkpoint.
     fn send(&mut self, batch: &[u8], is_from_log: bool) -> usize {
-        /// Before each line: its stream, and its length.
+        /// Size of a frame header: stream and length.
         const HEADER: usize = 8;
         let mut rest = batch;
         while let Some((header, after)) = rest.split_at_checked(HEADER) {
@@ -196,7 +195,7 @@ impl Forwarder {
         batch.len()
     }
 
-    /// Hands over a line with its time in front; false when nobody takes it.
+    /// Sends one timestamp-prefixed line; returns false if the destination is unreachable.
     fn deliver(&mut self, stream: Stream, text: &str) -> bool {
         let (time, line) = text.split_once(' ').unwrap_or(("", text));
         let time = clock::parse_rfc3339(time).unwrap_or_default();
@@ -227,10 +226,10 @@ impl Forwarder {
         }
     }
 
-    /// Says once why lines wait.
+    /// Logs a delivery failure once per outage.
     fn warn(&mut self, error: &io::Error) {
         if !std::mem::replace(&mut self.warned, true) {
-            tracing::warn!(container = self.id, %error, "the log service does not answer; the lines of this container wait");
+            tracing::warn!(container = self.id, %error, "the log service is unreachable; this container's lines stay queued");
         }
     }
 
@@ -238,7 +237,7 @@ impl Forwarder {
         self.checkpointed_at = Instant::now();
         if let Some(sent) = self.sent {
             let temp_path = self.checkpoint_path.with_extension("sent.new");
-            // Without it some lines come twice after the end of an engine.
+            // If this fails, some lines are sent twice after an engine restart.
             let written = serde_json::to_vec(&sent).map(|text| std::fs::write(&temp_path, text));
             if matches!(written, Ok(Ok(()))) {
                 let _ = std::fs::rename(&temp_path, &self.checkpoint_path);
@@ -254,7 +253,7 @@ mod tests {
 
     use super::*;
 
-    /// A log whose lines all have one time, and a syslog.
+    /// A log whose lines share one timestamp, and a fake syslog socket.
     struct Fixture {
         temp_dir: tempfile::TempDir,
         socket: UnixDatagram,
@@ -292,7 +291,7 @@ mod tests {
                 .expect("a file system with attributes");
         }
 
-        /// What an engine sends that begins now, and ends without a word.
+        /// Runs a fresh forwarder, as after an engine restart, and returns the messages it sent.
         async fn sent(&self) -> String {
             let target = LogTarget::to_socket(self.temp_dir.path().join("socket"));
             let (_state, run) = watch::channel(RunState::default());
@@ -317,10 +316,10 @@ mod tests {
         fixture.write("c d e", "0");
         assert_eq!(fixture.sent().await, "c d e");
         assert_eq!(fixture.sent().await, "");
-        // An earlier engine noted the time alone.
+        // Older engines saved only the time.
         std::fs::write(fixture.path().with_extension("sent"), "1767225601000000000").expect("written");
         assert_eq!(fixture.sent().await, "a b c d e");
-        // Three lines went with their file before anybody took them.
+        // Three lines were rotated away before they were forwarded.
         std::fs::remove_file(fixture.path()).expect("removed");
         fixture.write("i", "8");
         let missing = "berth: 3 lines are missing here: the log removed them before they were read";

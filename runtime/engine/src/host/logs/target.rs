@@ -1,4 +1,4 @@
-//! Who takes the lines of a container elsewhere, the host's syslog or journal, and in which form.
+//! Log forwarding destinations (syslog, journald) and their message formats.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
@@ -16,16 +16,16 @@ use super::attributes::{extra_attributes, tag};
 use crate::model::clock;
 use crate::model::container::Container;
 
-/// Where the journal takes entries.
+/// journald's native socket.
 const JOURNAL: &str = "/run/systemd/journal/socket";
-/// Where the host's syslog is, the usual places first.
+/// Syslog socket paths, in search order.
 const SYSLOG: [&str; 3] = ["/dev/log", "/var/run/syslog", "/var/run/log"];
-/// The port of a syslog elsewhere.
+/// Default port of a remote syslog server.
 const SYSLOG_PORT: &str = "514";
-/// How long a line may take on its way.
+/// Connect and write timeout.
 const SEND_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How a line is told to be of the output or of errors.
+/// Syslog severities for stdout and stderr.
 const INFO: u8 = 6;
 const ERROR: u8 = 3;
 
@@ -36,7 +36,7 @@ const FACILITIES: [&str; 24] = [
 ];
 const DAEMON: u8 = 3;
 
-/// Who takes the lines of a container.
+/// Where and how a container's log is forwarded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LogTarget {
     destination: Destination,
@@ -50,7 +50,7 @@ pub(crate) struct LogTarget {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Destination {
     Journal,
-    /// A socket of the host.
+    /// A local unix socket.
     Unix(PathBuf),
     Udp(String),
     Tcp(String),
@@ -58,7 +58,7 @@ enum Destination {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Format {
-    /// As programs of the host write it.
+    /// The local syslog format, without a hostname.
     Local,
     Rfc3164,
     Rfc5424 {
@@ -66,7 +66,7 @@ enum Format {
     },
 }
 
-/// An open way there.
+/// An open connection to the destination.
 #[derive(Debug)]
 pub(super) enum Connection {
     Datagrams(UnixDatagram),
@@ -76,7 +76,7 @@ pub(super) enum Connection {
 }
 
 impl LogTarget {
-    /// None where the lines stay here.
+    /// Returns `None` if the container's log driver does not forward.
     pub(crate) fn for_container(container: &Container) -> Option<LogTarget> {
         let log = &container.host_config.log_config;
         let option = |name: &str| log.config.get(name).map(String::as_str);
@@ -117,7 +117,7 @@ impl LogTarget {
         }
     }
 
-    /// Whether somebody is there who takes lines.
+    /// Checks that the destination accepts connections.
     pub(crate) fn check(&self) -> Result<(), String> {
         let opened = self.open().map(drop);
         opened.map_err(|error| match &self.destination {
@@ -134,7 +134,7 @@ impl LogTarget {
                     socket.set_write_timeout(Some(SEND_TIMEOUT))?;
                     Ok(Connection::Datagrams(socket))
                 }
-                // It may want a stream.
+                // It may be a stream socket.
                 Err(error) => UnixStream::connect(path)
                     .map(Connection::Stream)
                     .map_err(|_| error),
@@ -186,7 +186,7 @@ impl LogTarget {
         text.into_bytes()
     }
 
-    /// An entry of the journal: a field a line, or its length and its bytes where it has lines itself.
+    /// Encodes a journal entry: one `NAME=value` per line, or length-prefixed if the value contains newlines.
     fn entry(&self, severity: u8, time: i64, line: &str) -> Vec<u8> {
         let mut entry = Vec::new();
         let (severity, time) = (severity.to_string(), clock::render(time));
@@ -215,7 +215,7 @@ impl LogTarget {
 }
 
 impl Connection {
-    /// Whether the other side has gone: the kernel would still take a line, and nobody get it.
+    /// Whether the peer has closed: a write would still succeed, but the line would be lost.
     pub(super) fn is_closed(&self) -> bool {
         match self {
             Connection::Datagrams(_) | Connection::Udp(_) => false,
@@ -263,7 +263,7 @@ fn address(text: &str) -> Destination {
     }
 }
 
-/// What the journal knows of a container, by the names that Docker gives it.
+/// A container's journal fields, named as in Docker.
 fn fields(container: &Container, tag: &str) -> Vec<(String, String)> {
     let short: String = container.id.chars().take(12).collect();
     let own = [

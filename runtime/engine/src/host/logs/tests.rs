@@ -1,4 +1,4 @@
-//! Log files as text in, output as text out.
+//! Tests of log reading and rotation.
 
 use std::io::Write as _;
 use std::os::unix::fs::MetadataExt as _;
@@ -129,7 +129,7 @@ fn since_seeks_past_older_lines() {
         let start = open(file.path(), options())
             .files
             .log_position(0)
-            .expect("a place");
+            .expect("a position");
         let read = length - start.offset;
         assert!(
             read <= 3 * length * lines / 10_000 + 200_000,
@@ -215,7 +215,7 @@ async fn a_container_that_never_ran_has_no_log() {
     assert!(output.recv().await.is_none());
 }
 
-/// A log of several files; what a reader shows of it, also after the keeper has gone on.
+/// A rotated log on disk, with methods that imitate the keeper.
 struct RotatedLog {
     temp_dir: tempfile::TempDir,
 }
@@ -269,7 +269,7 @@ impl RotatedLog {
         open(&self.path(0), options)
     }
 
-    /// Notes, as a keeper does, how many lines there were before those of a file.
+    /// Sets the xattr in which the keeper records how many lines precede a file.
     fn set_lines_before(&self, number: usize, lines: u64) {
         let lines = lines.to_string();
         let flags = rustix::fs::XattrFlags::empty();
@@ -307,7 +307,7 @@ fn older_files_are_not_opened_without_rotation() {
     let files = RotatedLog::new(&["b", "a"]);
     let mut reader = files.reader(None);
     assert_eq!(rest(&mut reader), "a b");
-    // Whoever opens this one has an error.
+    // Opening this symlink loop would fail.
     std::fs::remove_file(files.path(1)).expect("removed");
     std::os::unix::fs::symlink(files.path(1), files.path(1)).expect("linked");
     files.write(0, "c");
@@ -327,7 +327,7 @@ fn follow_survives_rotation_and_truncation() {
     files.write(0, "f");
     assert_eq!(rest(&mut reader), "d e f");
     files.rotate(3);
-    // Between the renaming and the making of the next file.
+    // After the rename, before the next file is created.
     assert_eq!(rest(&mut reader), "");
     files.write(0, "g");
     assert_eq!(rest(&mut reader), "g");
@@ -370,7 +370,7 @@ fn gap_in_file_numbers_is_tolerated() {
 
 #[tokio::test]
 async fn rotated_files_stay_open_for_blocked_client() {
-    /// More than what is on its way to a client that takes nothing, in files.
+    /// More files than can be queued for a stalled client.
     const FILES: usize = 20;
     let files = RotatedLog::new(&["first"]);
     let (_state, run) = watch::channel(RunState {
@@ -387,12 +387,12 @@ async fn rotated_files_stay_open_for_blocked_client() {
     let long = "x".repeat(READ_SIZE / 2);
     for number in 0..FILES {
         let message = format!("{number}{long}");
-        // Two files are kept, so it is gone soon.
+        // Rotation keeps only two files, so this one is soon deleted.
         files.rotate(1);
         files.write(0, &message);
         expected += &format!("{message} ");
         let inode = std::fs::metadata(files.path(0)).expect("a file").ino();
-        // The follower needs a moment to see that there is another one.
+        // Wait until the reader has opened the new file.
         let open = || {
             let open = std::fs::read_dir("/proc/self/fd").expect("descriptors").flatten();
             open.filter_map(|fd| std::fs::metadata(fd.path()).ok())
@@ -426,7 +426,7 @@ fn overtaken_reader_reports_lost_lines() {
         std::fs::remove_file(files.path(0)).expect("removed");
         files.write(0, "x");
         files.set_lines_before(0, 111);
-        // The first one is still open; seven lines were between the two.
+        // The first file is still open; seven lines were lost between the two.
         let expected = "d berth: 7 lines are missing here: the log removed them before they were read\nx";
         assert_eq!(rest(&mut reader), expected);
         std::fs::remove_file(files.path(0)).expect("removed");

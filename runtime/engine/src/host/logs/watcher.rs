@@ -1,4 +1,4 @@
-//! Tells when a log grows, and when it goes on in another file.
+//! Watches a log for writes and rotation with inotify.
 
 use std::io;
 use std::mem::MaybeUninit;
@@ -11,22 +11,22 @@ use rustix::io::Errno;
 use tokio::io::unix::AsyncFd;
 use tokio::time::sleep;
 
-/// Between two looks at a log where the host has no watches left (`fs.inotify.max_user_instances`).
+/// Fallback poll interval when inotify is exhausted (`fs.inotify.max_user_instances`).
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Another file takes the place of the newest.
+/// Events that indicate log rotation.
 const ROTATION_EVENTS: WatchFlags = WatchFlags::CREATE.union(WatchFlags::MOVED_TO);
 
-/// Changes in the directory of a log.
+/// Watches a log's directory.
 #[derive(Debug)]
 pub(super) struct LogWatcher {
     directory: PathBuf,
-    /// None where the host has no more.
+    /// `None` if inotify is exhausted.
     watch: Option<AsyncFd<OwnedFd>>,
 }
 
 impl LogWatcher {
-    /// None when there is no directory for the file.
+    /// Returns `None` if the log's directory does not exist.
     pub(super) fn new(path: &Path) -> io::Result<Option<Self>> {
         let directory = path.parent().unwrap_or(path).to_owned();
         let watch = match watch(&directory) {
@@ -38,7 +38,7 @@ impl LogWatcher {
         Ok(Some(Self { directory, watch }))
     }
 
-    /// Tells of all changes from now on, or only of other files: whoever cannot read needs no news of each line.
+    /// Enables or disables write events; a blocked reader needs only rotation events.
     pub(super) fn watch_writes(&self, enabled: bool) -> io::Result<()> {
         let Some(watch) = &self.watch else { return Ok(()) };
         let flags = if enabled {
@@ -47,13 +47,13 @@ impl LogWatcher {
             ROTATION_EVENTS
         };
         match inotify::add_watch(watch.get_ref(), &self.directory, flags) {
-            // The container is removed.
+            // `ENOENT`: the container was removed.
             Ok(_) | Err(Errno::NOENT) => Ok(()),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// Returns when something has changed. True if there may be another file.
+    /// Waits for a change. Returns true if the log may have rotated.
     pub(super) async fn next(&self) -> io::Result<bool> {
         let Some(watch) = &self.watch else {
             sleep(POLL_INTERVAL).await;
@@ -70,7 +70,7 @@ impl LogWatcher {
 }
 
 impl Drop for LogWatcher {
-    /// The kernel takes milliseconds to close it, in which nobody who reads the log shall wait.
+    /// Closing an inotify descriptor takes milliseconds, so do it on a blocking thread.
     fn drop(&mut self) {
         let watch = self.watch.take().map(AsyncFd::into_inner);
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
@@ -85,7 +85,7 @@ fn watch(directory: &Path) -> Result<OwnedFd, Errno> {
     Ok(watch)
 }
 
-/// Takes some of the events. True if one is more than a line of the same file.
+/// Reads pending events. Returns true if any is not a plain write.
 fn read(watch: &OwnedFd) -> Result<bool, Errno> {
     let mut buffer = [MaybeUninit::uninit(); 4096];
     let mut events = inotify::Reader::new(watch, &mut buffer);

@@ -1,7 +1,7 @@
-//! Volumes that are mounted from elsewhere: a directory of the host, a file system in memory, a share of another machine.
-//! Their options are those of Docker's driver `local`: `type`, `o` and `device`, as for `mount`.
+//! Volumes backed by a mount: a host directory, tmpfs or network share. They take the options of Docker's
+//! `local` driver: `type`, `o` and `device`, as for `mount`.
 //!
-//! They are mounted on the volume's `_data` while a container that has them runs, and for the moment when somebody looks.
+//! They are mounted on `_data` while a container using them runs, and briefly for file access.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::CString;
@@ -16,17 +16,16 @@ use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags};
 
 use crate::model::error::{Failure, InvalidRequest};
 
-/// What the driver knows.
 const VALID_OPTIONS: [&str; 4] = ["device", "o", "size", "type"];
 
-/// Which option needs which others.
+/// The other options that each option requires.
 const REQUIRED_WITH: [(&str, &[&str]); 3] = [
     ("device", &["type"]),
     ("o", &["device", "type"]),
     ("type", &["device"]),
 ];
 
-/// Words of `o` that are flags of the kernel, and whether they set or clear one. Everything else is for the file system.
+/// Tokens of `o` that set or clear a mount flag. All others are passed to the file system.
 const FLAGS: [(&str, MountFlags, bool); 18] = [
     ("defaults", MountFlags::empty(), true),
     ("ro", MountFlags::RDONLY, true),
@@ -48,10 +47,10 @@ const FLAGS: [(&str, MountFlags, bool); 18] = [
     ("strictatime", MountFlags::STRICTATIME, true),
 ];
 
-/// Words that say how mounts below travel, which a volume has its own rule for.
+/// Mount propagation options, which are ignored for volumes.
 const PROPAGATION_OPTIONS: [&str; 6] = ["private", "rprivate", "slave", "rslave", "shared", "rshared"];
 
-/// Refuses options that the driver does not have, or that lack others.
+/// Rejects unknown options and missing required ones.
 pub(crate) fn check(name: &str, options: &BTreeMap<String, String>) -> Result<(), Failure> {
     let invalid = |option: &str| InvalidRequest::VolumeOption {
         name: name.to_owned(),
@@ -81,13 +80,13 @@ pub(crate) fn check(name: &str, options: &BTreeMap<String, String>) -> Result<()
     Ok(())
 }
 
-/// Which containers have which volumes of this kind.
+/// The users of each mounted volume.
 #[derive(Debug, Default)]
 pub(super) struct MountUsers(Mutex<BTreeMap<String, BTreeSet<String>>>);
 
 impl MountUsers {
     fn with<T>(&self, change: impl FnOnce(&mut BTreeMap<String, BTreeSet<String>>) -> T) -> T {
-        // Only whole names come and go.
+        // Poisoning is harmless: entries are only inserted or removed whole.
         change(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -99,7 +98,7 @@ impl MountUsers {
         });
     }
 
-    /// The volumes that a holder has.
+    /// The volumes that a holder uses.
     pub(super) fn volumes_of(&self, holder: &str) -> Vec<String> {
         self.with(|all| {
             let own = all.iter().filter(|(_, holders)| holders.contains(holder));
@@ -107,7 +106,7 @@ impl MountUsers {
         })
     }
 
-    /// Whether nobody has the volume any more.
+    /// Removes a holder and returns whether the volume is now unused.
     pub(super) fn remove(&self, volume: &str, holder: &str) -> bool {
         self.with(|all| {
             let Some(holders) = all.get_mut(volume) else {
@@ -123,7 +122,7 @@ impl MountUsers {
     }
 }
 
-/// Mounts it, if it is not mounted yet.
+/// Mounts the volume unless it is already mounted.
 pub(super) fn attach(data: &Path, options: &BTreeMap<String, String>) -> io::Result<()> {
     let option = |name: &str| options.get(name).map_or("", String::as_str);
     if option("device").is_empty() || is_mounted(data)? {
@@ -156,11 +155,11 @@ pub(super) fn attach(data: &Path, options: &BTreeMap<String, String>) -> io::Res
             rustix::mount::mount(device, data, option("type"), flags, Some(rest.as_c_str()))?;
         }
     }
-    // What is mounted in it later is nobody else's.
+    // Keep later submounts from propagating.
     Ok(rustix::mount::mount_change(data, MountPropagationFlags::PRIVATE)?)
 }
 
-/// The kernel wants the address of another machine, and people write its name.
+/// Resolves a hostname in `addr=` for NFS and CIFS, since the kernel needs an IP address.
 fn resolve_addr_option(kind: &str, token: &str) -> io::Result<String> {
     let host = token
         .strip_prefix("addr=")
@@ -173,13 +172,13 @@ fn resolve_addr_option(kind: &str, token: &str) -> io::Result<String> {
     Ok(format!("addr={}", address.ip()))
 }
 
-/// Takes away all that is mounted there. Whoever has it open keeps it until then.
+/// Lazily unmounts everything at `data`; open descriptors stay valid.
 pub(super) fn detach(data: &Path) -> io::Result<()> {
     let flags = UnmountFlags::DETACH | UnmountFlags::NOFOLLOW;
     loop {
         match rustix::mount::unmount(data, flags) {
             Ok(()) => {}
-            // Nothing is mounted there, or nothing is there at all.
+            // Not a mount point, or the path does not exist.
             Err(Errno::INVAL | Errno::NOENT) => return Ok(()),
             Err(error) => return Err(error.into()),
         }

@@ -1,8 +1,8 @@
-//! Filling an empty volume with what an image has in its place: by one start at a time, and whole or not at all.
+//! Atomically populates an empty volume from the image, one container start at a time.
 //!
-//! The files are gathered in `_filling`, which becomes `_filled` when they are complete and on disk; from there they are
-//! moved into the data. Whoever finds `_filled` finishes that, whoever finds `_filling` begins anew. What a container has
-//! written meanwhile stays as it is.
+//! Files are staged in `_filling`, which is renamed to `_filled` once complete and synced, and are then moved
+//! into the data directory. Recovery finishes a `_filled` and discards a `_filling`. Files written by a
+//! container are never overwritten.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -22,37 +22,37 @@ use super::{DATA_DIR, DATA_MODE, create_dir_with_mode};
 const STAGING_DIR: &str = "_filling";
 const STAGED_DIR: &str = "_filled";
 
-/// Bytes of the names and of one value of extended attributes of a volume's root; the same as for archives.
+/// Size limit for the xattr name list and for each value; the same as for archives.
 const ATTRIBUTE_LIMIT: usize = 64 * 1024;
 
-/// The volumes that are being filled just now.
+/// One mutex per volume.
 #[derive(Debug, Default)]
 pub(super) struct VolumeLocks(Mutex<BTreeMap<String, Arc<Mutex<()>>>>);
 
 impl VolumeLocks {
-    /// Does it while nobody else does for the same volume.
+    /// Runs `work` under the volume's lock.
     pub(super) fn with_lock<T>(&self, name: &str, work: impl FnOnce() -> T) -> T {
         let lock = {
-            // Only whole entries come and go.
+            // Poisoning is harmless: entries are only inserted or removed whole.
             let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             all.retain(|_, lock| Arc::strong_count(lock) > 1);
             Arc::clone(all.entry(name.to_owned()).or_default())
         };
-        // A panic in the middle is like an end in the middle: the next one sees what is there.
+        // A panic is like a crash: the next caller recovers from the state on disk.
         let _guard = lock.lock().unwrap_or_else(PoisonError::into_inner);
         work()
     }
 }
 
-/// Brings to its end what the end of an engine has interrupted. What cannot be done now is done by the next start.
+/// Finishes or discards a copy interrupted by an engine crash. On failure the next start retries.
 pub(super) fn recover(volume: &Path) {
     let recovered = berth_images::erase(&volume.join(STAGING_DIR)).and_then(|()| finish(volume));
     if let Err(error) = recovered {
-        tracing::error!(?volume, %error, "a volume that was being filled is not complete");
+        tracing::error!(?volume, %error, "cannot recover a partly populated volume");
     }
 }
 
-/// Fills a volume that is empty.
+/// Populates a volume if it is empty.
 pub(super) fn populate(volume: &Path, copy: impl FnOnce(OwnedFd) -> io::Result<bool>) -> io::Result<()> {
     finish(volume)?;
     if fs::read_dir(volume.join(DATA_DIR))?.next().is_some() {
@@ -67,7 +67,7 @@ pub(super) fn populate(volume: &Path, copy: impl FnOnce(OwnedFd) -> io::Result<b
         return copied.map(drop);
     }
     if fs::read_dir(&staging)?.next().is_some() {
-        // The name says that all of it is there, also after a crash of the host.
+        // Sync before the rename, so that `_filled` is complete even after a host crash.
         rustix::fs::syncfs(File::open(&staging)?)?;
     }
     fs::rename(&staging, volume.join(STAGED_DIR))?;
@@ -75,7 +75,7 @@ pub(super) fn populate(volume: &Path, copy: impl FnOnce(OwnedFd) -> io::Result<b
     finish(volume)
 }
 
-/// The same for a volume that comes from elsewhere: there is no place beside its data from which files could be moved.
+/// Populates a mounted volume directly, since files cannot be renamed into it from a staging directory.
 pub(super) fn populate_mounted(
     data: &Path,
     copy: impl FnOnce(OwnedFd) -> io::Result<bool>,
@@ -86,7 +86,7 @@ pub(super) fn populate_mounted(
     copy(File::open(data)?.into()).map(drop)
 }
 
-/// Moves what has been gathered into the data, if there is something gathered.
+/// Moves staged files, if any, into the data directory.
 fn finish(volume: &Path) -> io::Result<()> {
     let (filled, data) = (volume.join(STAGED_DIR), volume.join(DATA_DIR));
     let entries = match fs::read_dir(&filled) {
@@ -97,7 +97,7 @@ fn finish(volume: &Path) -> io::Result<()> {
         let entry = entry?;
         let target = data.join(entry.file_name());
         match renameat_with(CWD, entry.path(), CWD, target, RenameFlags::NOREPLACE) {
-            // Somebody was quicker, and has written what is to stay.
+            // Keep a file that a container has already written.
             Ok(()) | Err(Errno::EXIST) => {}
             Err(error) => return Err(error.into()),
         }
@@ -156,7 +156,7 @@ mod tests {
         (temp_dir, volumes)
     }
 
-    /// A copy of so many files.
+    /// A fake copy that creates `count` files.
     fn files(to: OwnedFd, count: u32) -> io::Result<bool> {
         for number in 0..count {
             let flags = rustix::fs::OFlags::CREATE | rustix::fs::OFlags::WRONLY;
@@ -188,7 +188,7 @@ mod tests {
                         files(to, 100)
                     };
                     volumes.populate("v", copy).unwrap();
-                    assert_eq!(names(&volumes).len(), 100, "nobody goes on with half of it");
+                    assert_eq!(names(&volumes).len(), 100, "saw a partly populated volume");
                 });
             }
         });
@@ -209,7 +209,7 @@ mod tests {
             Some(Errno::NOSPC.raw_os_error())
         );
         assert!(names(&volumes).is_empty());
-        // An engine that ended in the middle of the copy.
+        // Simulate an engine crash during the copy.
         let half = temp_dir.path().join("v").join(STAGING_DIR);
         fs::create_dir(&half).unwrap();
         fs::write(half.join("half"), "").unwrap();

@@ -1,4 +1,4 @@
-//! Further contexts of a build: names that mean a folder or another image, in `FROM`, `COPY --from` and mounts.
+//! Named build contexts: directories or images referenced in `FROM`, `COPY --from` and mounts.
 
 use std::collections::BTreeMap;
 
@@ -6,24 +6,24 @@ use berth_images::Reference;
 
 use super::BuildRequest;
 
-/// Where folders come with the files of the build, each below a number of its own.
+/// Directory in the main context that carries the named contexts, in numbered subdirectories.
 pub const NAMED_CONTEXTS_DIR: &str = ".berth.build.contexts";
 
-/// The file there that says what names mean, where the request does not: a document of [`NamedContext`] by name.
+/// JSON file in that directory that maps names to [`NamedContext`], for contexts not listed in the request.
 pub const CONTEXTS_INDEX: &str = "index.json";
 
-/// What a name means.
+/// The source of a named build context.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum NamedContext {
-    /// An image by its own name.
+    /// An image reference.
     Image(String),
-    /// A folder by its number below [`NAMED_CONTEXTS_DIR`].
+    /// A numbered subdirectory of [`NAMED_CONTEXTS_DIR`].
     Folder(String),
 }
 
 impl BuildRequest {
-    /// What a name means, if it is none of an image or a stage. Images have their names in several lengths.
+    /// Looks up a named context. Short and fully qualified image references match each other.
     pub(crate) fn context(&self, name: &str) -> Option<&NamedContext> {
         let normalize = |name: &str| Reference::parse(name).ok().map(|name| name.to_string());
         let same = |key: &String| {
@@ -34,7 +34,7 @@ impl BuildRequest {
     }
 }
 
-/// Reads what names mean. Folders are numbers: no path leads out of their place.
+/// Parses the index of named contexts. Directory names must be numeric, which prevents path traversal.
 pub(crate) fn parse_context_index(text: &[u8]) -> Result<BTreeMap<String, NamedContext>, String> {
     let contexts: BTreeMap<String, NamedContext> =
         serde_json::from_slice(text).map_err(|error| format!("{CONTEXTS_INDEX}: {error}"))?;
@@ -44,7 +44,7 @@ pub(crate) fn parse_context_index(text: &[u8]) -> Result<BTreeMap<String, NamedC
         .values()
         .find(|context| matches!(context, NamedContext::Folder(directory) if !is_number(directory)));
     match invalid {
-        Some(_) => Err(format!("{CONTEXTS_INDEX}: a folder is a number")),
+        Some(_) => Err(format!("{CONTEXTS_INDEX}: directory names must be numeric")),
         None => Ok(contexts),
     }
 }

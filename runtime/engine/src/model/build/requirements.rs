@@ -1,4 +1,4 @@
-//! What a build needs besides its files, found before it begins: whoever asks for it is asked for these.
+//! Determines before a build which images, secrets and files it needs, so that they can be requested from the client.
 
 use std::collections::BTreeSet;
 
@@ -7,23 +7,23 @@ use berth_images::{Dockerfile, Instruction, Keyword, expand, shell_split};
 use super::stages::instruction_sources;
 use super::{Base, BuildFailure, BuildRequest, NamedContext, Stages};
 
-/// What the stages name that a target needs.
+/// The inputs referenced by the stages that the build target needs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct BuildRequirements {
-    /// Images that are taken from.
+    /// Base images and `--from` images.
     pub images: BTreeSet<String>,
-    /// Secrets that commands see, by their ids.
+    /// IDs of the secrets that are mounted.
     pub secrets: BTreeSet<String>,
-    /// Files and directories of the build, as patterns below its root; none if all may be needed. What triggers of images need
-    /// is not among them.
+    /// Patterns of the context files used, relative to its root; `None` if any may be needed. Excludes files
+    /// used by `ONBUILD` triggers of base images.
     pub files: Option<BTreeSet<String>>,
 }
 
 impl BuildRequest {
-    /// Finds out what the request's own text needs. Names that depend on arguments of a stage are not found.
+    /// Analyzes the request's inline Dockerfile. Misses names that depend on stage-level `ARG`s.
     ///
     /// # Errors
-    /// When it is no Dockerfile, or has no such target.
+    /// If the Dockerfile is invalid or lacks the target stage.
     pub fn requirements(&self) -> Result<BuildRequirements, BuildFailure> {
         let dockerfile = Dockerfile::parse(self.text.as_deref().unwrap_or_default());
         let dockerfile =
@@ -58,7 +58,7 @@ impl BuildRequest {
         Ok(requirements)
     }
 
-    /// The image that a name means; none if it is a folder.
+    /// Resolves a name to an image; `None` if it is a directory context.
     fn image_of(&self, name: &str) -> Option<String> {
         match self.context(name) {
             Some(NamedContext::Image(image)) => Some(image.clone()),
@@ -74,7 +74,7 @@ fn mounts(instruction: &Instruction) -> impl Iterator<Item = &str> {
     mounts.filter_map(|(_, value)| value.as_deref())
 }
 
-/// What one of them says under one of some names.
+/// The value of the first mount option that has one of these keys.
 fn option<'a>(mount: &'a str, keys: &[&str]) -> Option<&'a str> {
     let mut options = mount.split(',').filter_map(|part| part.split_once('='));
     let found = options.find(|(name, _)| keys.contains(&name.trim().to_ascii_lowercase().as_str()));
@@ -89,7 +89,7 @@ fn secrets(instruction: &Instruction, scope: &[String], escape: char) -> Vec<Str
     ids.collect()
 }
 
-/// What one instruction takes of the files of the build; none if that is all of them, or cannot be told.
+/// The context paths that an instruction reads; `None` if all of them, or unknown.
 fn files(instruction: &Instruction, escape: char) -> Option<Vec<String>> {
     let others = ["cache", "secret", "tmpfs"];
     let mounts = mounts(instruction).filter(|mount| {
@@ -107,14 +107,14 @@ fn files(instruction: &Instruction, escape: char) -> Option<Vec<String>> {
         sources.pop();
         sources.retain(|source| !source.starts_with("<<"));
     }
-    // Later stages carry it out.
+    // A trigger runs in later stages and may read any file.
     if instruction.keyword == Keyword::OnBuild {
         return None;
     }
     sources.iter().map(|source| normalize_pattern(source)).collect()
 }
 
-/// A path without points; none if it is the root, or has patterns or variables that clients do not know.
+/// Normalizes a path; `None` for the root, or if it contains `**` or variables, which clients cannot expand.
 fn normalize_pattern(path: &str) -> Option<String> {
     let mut parts = Vec::new();
     for part in path.split('/') {

@@ -7,43 +7,43 @@ use berth_images::{Dockerfile, Instruction, Keyword, is_host_platform, shell_spl
 use super::variables::is_predefined;
 use super::{BuildFailure, BuildRequest, Variables};
 
-/// What a stage begins with.
+/// The base of a stage (`FROM`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Base {
-    /// Nothing.
+    /// `FROM scratch`.
     Scratch,
-    /// What an earlier stage has made.
+    /// An earlier stage, by index.
     Stage(usize),
     /// An image.
     Image(String),
 }
 
-/// One stage.
+/// A Dockerfile stage.
 #[derive(Debug, Clone)]
 pub(crate) struct Stage {
     pub(crate) name: Option<String>,
     pub(crate) base: Base,
     pub(crate) from: Instruction,
     pub(crate) instructions: Vec<Instruction>,
-    /// A context has its name: that is taken, whatever its instructions are.
+    /// A named context overrides this stage, so its instructions are ignored.
     is_overridden: bool,
 }
 
-/// The stages that are needed.
+/// A Dockerfile's stages and build order.
 #[derive(Debug)]
 pub(crate) struct Stages {
     pub(crate) all: Vec<Stage>,
-    /// Those that are made, in order; the last one is wanted.
+    /// Indexes of the stages to build, in order; the last is the target.
     pub(crate) needed: Vec<usize>,
-    /// As they are before every stage.
+    /// The global variables that every stage starts with.
     pub(crate) variables: Variables,
-    /// The `ARG`s in front of the first one.
+    /// The `ARG`s before the first `FROM`.
     pub(crate) arguments: Vec<Instruction>,
     pub(crate) escape: char,
 }
 
 impl Stages {
-    /// Reads the stages, and finds out which are needed.
+    /// Parses the stages and determines which the target needs.
     pub(crate) fn new(dockerfile: &Dockerfile, request: &BuildRequest) -> Result<Self, BuildFailure> {
         let escape = dockerfile.escape;
         let file = &request.dockerfile;
@@ -96,7 +96,7 @@ impl Stages {
         })
     }
 
-    /// Instructions of all stages that are made, and those in front of them.
+    /// The total number of steps: global `ARG`s plus the instructions of the needed stages.
     pub(crate) fn steps(&self) -> usize {
         let needed = self.needed.iter();
         self.arguments.len()
@@ -105,12 +105,12 @@ impl Stages {
                 .sum::<usize>()
     }
 
-    /// The stage that a flag `--from` or `from=` means, if it means one.
+    /// Resolves a `--from` or `from=` value to an earlier stage, if it names one.
     pub(crate) fn find_before(&self, text: &str, before: usize) -> Option<usize> {
         find(&self.all[..before], text)
     }
 
-    /// Arguments of the request that no `ARG` has taken.
+    /// Build arguments that no `ARG` declares.
     pub(crate) fn unused<'a>(&self, dockerfile: &Dockerfile, request: &'a BuildRequest) -> Vec<&'a str> {
         let defined: BTreeSet<String> = dockerfile
             .instructions
@@ -126,7 +126,7 @@ impl Stages {
     }
 }
 
-/// By name, or by number.
+/// Finds a stage by name or index.
 fn find(stages: &[Stage], text: &str) -> Option<usize> {
     let named = stages.iter().rposition(|stage| {
         let name = stage.name.as_deref();
@@ -187,20 +187,20 @@ fn parse_from(
     })
 }
 
-/// Whether a stage may be called so.
+/// Whether a stage name is valid.
 fn is_valid_name(name: &str) -> bool {
     let is_part = |ch: char| ch.is_ascii_alphanumeric() || "-_.".contains(ch);
     name.starts_with(|ch: char| ch.is_ascii_alphabetic()) && name.chars().all(is_part)
 }
 
-/// What a stage leaves to those that begin with it.
+/// A stage's `ONBUILD` triggers.
 fn triggers(stage: &Stage) -> impl Iterator<Item = Instruction> {
     let all = stage.instructions.iter();
     let all = all.filter(|instruction| instruction.keyword == Keyword::OnBuild);
     all.filter_map(|instruction| Dockerfile::parse_one(&instruction.arguments).ok())
 }
 
-/// A stage with all that it takes something from.
+/// The target stage and its transitive dependencies.
 fn needed(all: &[Stage], target: usize) -> Vec<usize> {
     let mut found = BTreeSet::from([target]);
     let mut pending = vec![target];
@@ -223,7 +223,7 @@ fn needed(all: &[Stage], target: usize) -> Vec<usize> {
     found.into_iter().collect()
 }
 
-/// What an instruction takes files from.
+/// The `--from` and mount `from=` values of an instruction.
 pub(super) fn instruction_sources(instruction: &Instruction) -> Vec<&str> {
     let mounts = instruction.flags.iter().filter(|(name, _)| name == "mount");
     let mounts = mounts.filter_map(|(_, value)| {

@@ -1,28 +1,28 @@
-//! What `ARG` defines, and who sees it.
+//! `ARG` values and their scopes.
 
 use std::collections::BTreeMap;
 
 use berth_images::{architecture, expand};
 
-/// Arguments that need no `ARG` to be seen by commands, and that change no image.
+/// Predefined proxy arguments: visible to `RUN` without an `ARG`, and not recorded in the image.
 const PROXY_ARGS: [&str; 5] = ["HTTP_PROXY", "HTTPS_PROXY", "FTP_PROXY", "NO_PROXY", "ALL_PROXY"];
 
-/// What a client may give to every build: the time that files of an image are to have.
+/// Predefined argument for the timestamp of an image's files; accepted without an `ARG`.
 const SOURCE_DATE_EPOCH: &str = "SOURCE_DATE_EPOCH";
 
 /// The values of arguments at one point of a Dockerfile.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Variables {
-    /// What the request gives.
+    /// The request's `--build-arg` values.
     build_args: BTreeMap<String, Option<String>>,
-    /// What was defined before the first stage.
+    /// Arguments defined before the first `FROM`.
     global: BTreeMap<String, String>,
-    /// `NAME=VALUE`, the last one of a name first.
+    /// The stage's arguments as `NAME=VALUE`, newest first.
     stage_args: Vec<String>,
 }
 
 impl Variables {
-    /// In front of the first stage; `target` is the stage that the request names, if it names one.
+    /// Creates the global scope; `target` is the requested stage, or empty.
     pub(crate) fn new(build_args: &BTreeMap<String, Option<String>>, target: &str) -> Self {
         let arch = architecture();
         let platform = format!("linux/{arch}");
@@ -45,7 +45,7 @@ impl Variables {
         }
     }
 
-    /// At the beginning of a stage: it sees what it defines itself, and what the stage has that it begins with.
+    /// Creates a stage's scope, with the arguments inherited from its base stage.
     pub(crate) fn for_stage(&self, inherited: &[String]) -> Self {
         Self {
             stage_args: inherited.to_vec(),
@@ -53,14 +53,14 @@ impl Variables {
         }
     }
 
-    /// Takes a word of an `ARG` in front of the first stage.
+    /// Defines one `NAME[=DEFAULT]` of a global `ARG`.
     pub(crate) fn define_global(&mut self, token: &str) {
         if let Some((name, value)) = self.value_of(token) {
             self.global.insert(name, value);
         }
     }
 
-    /// Takes a word of an `ARG` in a stage.
+    /// Defines one `NAME[=DEFAULT]` of an `ARG` in a stage.
     pub(crate) fn define(&mut self, token: &str) {
         if let Some((name, value)) = self.value_of(token) {
             self.stage_args.retain(|entry| !has_name(entry, &name));
@@ -68,7 +68,7 @@ impl Variables {
         }
     }
 
-    /// Takes the words of an `ENV`: from there on the variable counts.
+    /// Drops the arguments that an `ENV` instruction overrides.
     pub(crate) fn shadow_by_env(&mut self, tokens: &[String]) {
         let has_pairs = tokens.first().is_some_and(|token| token.contains('='));
         let names = tokens.iter().take(if has_pairs { tokens.len() } else { 1 });
@@ -77,7 +77,7 @@ impl Variables {
         }
     }
 
-    /// `NAME=DEFAULT` or `NAME`: what the request says goes before the default, and that before what is known.
+    /// Resolves `NAME[=DEFAULT]`. Precedence: `--build-arg`, the default, then the global value.
     fn value_of(&self, token: &str) -> Option<(String, String)> {
         let (name, default) = match token.split_once('=') {
             Some((name, default)) => (name, Some(default)),
@@ -90,23 +90,24 @@ impl Variables {
         Some((name.to_owned(), value))
     }
 
-    /// What texts may name in front of the first stage.
+    /// Expands variables in the global scope.
     pub(crate) fn expand_global(&self, text: &str, escape: char) -> Result<String, &'static str> {
         expand(text, &self.global(), escape)
     }
 
-    /// `NAME=VALUE` of all that is defined there.
+    /// The global arguments as `NAME=VALUE`.
     pub(crate) fn global(&self) -> Vec<String> {
         let global = self.global.iter();
         global.map(|(name, value)| format!("{name}={value}")).collect()
     }
 
-    /// What texts may name in this stage, before the image's own variables.
+    /// The stage's arguments, which take precedence over the image's environment.
     pub(crate) fn stage_args(&self) -> &[String] {
         &self.stage_args
     }
 
-    /// What commands see before the image's own variables, and what only where these say nothing: proxies need no definition.
+    /// Extra environment for `RUN`: declared arguments, which override the image's, and undeclared proxy
+    /// arguments, which do not.
     pub(crate) fn run_environment(&self, env: &[String]) -> (Vec<String>, Vec<String>) {
         let is_free = |entry: &&String| {
             let name = entry.split('=').next().unwrap_or_default();
@@ -134,7 +135,7 @@ fn has_name(entry: &str, name: &str) -> bool {
     entry.strip_prefix(name).is_some_and(|rest| rest.starts_with('='))
 }
 
-/// Whether an argument of the request has a meaning without an `ARG`.
+/// Whether a build argument is valid without an `ARG`.
 pub(crate) fn is_predefined(name: &str) -> bool {
     let is_proxy = PROXY_ARGS
         .iter()

@@ -1,4 +1,4 @@
-//! Labels and variables on the left, checks on the right.
+//! Table tests for parsing health checks from labels and variables.
 
 use super::*;
 
@@ -9,7 +9,7 @@ fn settings(pairs: &[&str]) -> BTreeMap<String, String> {
         .collect()
 }
 
-/// In a line, such as `tcp 80, every 10s`.
+/// Formats checks on one line, such as `tcp 80, retries 3`.
 fn summary(checks: &LabelChecks) -> String {
     let probe = |probe: &Probe| match probe {
         Probe::Run { command, port } => format!("run {} {port:?}", command.join("|")),
@@ -74,7 +74,7 @@ fn invalid_label_error_names_the_label() {
         ("berth.check.ttl=30", INVALID_DURATION),
         ("berth.check.interval=0", INVALID_DURATION),
         ("berth.check.timeout=25h", INVALID_DURATION),
-        ("berth.check.retries=0", "it is a number from 1 to 1000"),
+        ("berth.check.retries=0", "expected a number from 1 to 1000"),
         (
             "berth.check.https=443",
             "the checks are tcp, http, script and ttl, with interval, timeout and retries",

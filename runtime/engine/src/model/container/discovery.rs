@@ -1,4 +1,4 @@
-//! Whether a container is to be found, where, and what is checked for that.
+//! A container's service discovery registration and health check.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -12,17 +12,17 @@ use crate::model::error::InvalidRequest;
 use crate::model::health::{Check, HealthStatus};
 use crate::model::registration::{InstanceState, RegisteredPort, Registration};
 
-/// How the names of variables begin that say how a container is to be found.
+/// Prefix of registrator-style variables.
 const SERVICE_VARIABLE_PREFIX: &str = "SERVICE_";
 
-/// Ports of one container that are told of, in their order: each is a key in the store. Nobody looks up the others, which are those
-/// of a long range.
+/// Limit on registered ports per container, lowest first, since each is a key in the store. Only large port
+/// ranges exceed it.
 const MAX_REGISTERED_PORTS: usize = 4096;
 
 impl Container {
-    /// Its health check, if it has one.
+    /// The container's health check, if any.
     pub(crate) fn health_check(&self) -> Option<Check> {
-        // What cannot be read has been refused, or told, when it was made.
+        // Invalid settings were already rejected or reported at create time.
         let labels = LabelChecks::from_labels(&self.config.labels, self.config.shell.as_deref());
         let mut checks = labels.unwrap_or_default();
         if checks.probes.is_empty() {
@@ -38,7 +38,7 @@ impl Container {
         )
     }
 
-    /// The checks of registrator's settings, and what of them cannot be read.
+    /// Checks from registrator-style settings, and errors for the invalid ones.
     pub(crate) fn service_checks(&self) -> (LabelChecks, Vec<InvalidRequest>) {
         let labels = self.config.labels.iter();
         let labels = labels.filter(|(name, _)| name.starts_with(SERVICE_VARIABLE_PREFIX));
@@ -54,7 +54,7 @@ impl Container {
         LabelChecks::from_service_settings(&settings, first, self.config.shell.as_deref())
     }
 
-    /// Where the ports of its network answer on this host: its own address, or the host's own if it has the host's network.
+    /// The address to probe: the container's own, or localhost in host network mode.
     pub(crate) fn probe_address(&self) -> Option<IpAddr> {
         if self.host_config.network_mode == "host" {
             return Some(Ipv4Addr::LOCALHOST.into());
@@ -62,9 +62,9 @@ impl Container {
         self.address().map(|endpoint| endpoint.address.into())
     }
 
-    /// What the announcer is to know; none without a port, or when it neither runs nor is started again, or when it cannot be
-    /// reached from elsewhere. `owner` is the container whose network it has: itself, unless it has joined another one. There is
-    /// none when that network has ended.
+    /// The registration for the announcer; `None` if the container has no ports, is neither running nor
+    /// restarting, or is unreachable. `owner` owns the network namespace: the container itself or the one it
+    /// joined, or `None` if that has exited.
     pub(crate) fn registration(&self, owner: Option<&Self>) -> Option<Registration> {
         let endpoint = owner.and_then(Self::address);
         let address = endpoint
@@ -126,7 +126,7 @@ impl Container {
         })
     }
 
-    /// Whether it is to be found, or why not.
+    /// The container's service discovery state, with a reason if it is not healthy.
     fn instance_state(&self) -> (InstanceState, String) {
         let run = &self.run;
         let health = run.health.as_ref();
@@ -165,7 +165,7 @@ impl Container {
 
     fn state_since(&self) -> i64 {
         let run = &self.run;
-        // Whatever becomes of it meanwhile is no news.
+        // State changes are not published during damping.
         if let Some(damped) = run.damped.as_ref().filter(|_| !run.draining && !run.paused) {
             return damped.since;
         }
@@ -177,7 +177,7 @@ impl Container {
         run.state_since.max(began)
     }
 
-    /// The variables that say how it is to be found.
+    /// The container's `SERVICE_*` environment variables.
     fn service_variables(&self) -> BTreeMap<String, String> {
         let variables = self.spec.env.iter();
         variables

@@ -1,4 +1,4 @@
-//! What clients ask about networks, and what comes back of it.
+//! Network commands and their results.
 
 use std::sync::mpsc::SyncSender;
 
@@ -10,38 +10,38 @@ use crate::model::container::{Address, PortMapping};
 use crate::model::error::Failure;
 use crate::model::networks::{Network, NetworkSpec};
 
-/// What clients ask about networks.
+/// A client request about networks.
 #[derive(Debug)]
 pub(crate) enum NetworkCommand {
-    /// Make one; the reply is its id.
+    /// Create a network; replies with its ID.
     Create {
         spec: Box<NetworkSpec>,
         reply: Reply<String>,
     },
-    /// Look at all, by name.
+    /// List all networks, sorted by name.
     List { reply: Reply<Vec<NetworkView>> },
-    /// Look at one.
+    /// Look up a network.
     Find {
         reference: String,
         reply: Reply<NetworkView>,
     },
-    /// Remove one that nobody is in.
+    /// Remove a network that has no containers.
     Remove { reference: String, reply: Reply<()> },
-    /// Give a container a place.
+    /// Connect a container to a network.
     Connect {
         reference: String,
         container: String,
         settings: Box<EndpointSettings>,
         reply: Reply<()>,
     },
-    /// Take a place from a container.
+    /// Disconnect a container from a network.
     Disconnect {
         reference: String,
         container: String,
         force: bool,
         reply: Reply<()>,
     },
-    /// Take a link from a container.
+    /// Remove a link from a container.
     Unlink {
         parent: String,
         alias: String,
@@ -49,39 +49,39 @@ pub(crate) enum NetworkCommand {
     },
 }
 
-/// What came of changes of the host.
+/// The result of a network operation on the host.
 #[derive(Debug)]
 pub(crate) enum NetworkInput {
-    /// A bridge is there, or not.
+    /// The result of creating a bridge.
     Created {
         id: String,
         result: Result<(), ExecError>,
         spec: Box<NetworkSpec>,
-        /// How often another subnet may be tried.
+        /// Remaining retries with a different subnet.
         tries: u32,
         reply: Reply<String>,
     },
-    /// A bridge is gone, or not.
+    /// The result of removing a bridge.
     Removed {
         id: String,
         result: Result<(), ExecError>,
         reply: Reply<()>,
     },
-    /// The ports that are to lead to a place of a running container; nothing leads there before they are recorded.
+    /// Ports to publish on a running container's endpoint; they are persisted before they take effect.
     Ports {
         id: String,
         endpoint_id: String,
         ports: Vec<PortMapping>,
         recorded: SyncSender<Result<(), Failure>>,
     },
-    /// A running container has a place more, or not.
+    /// The result of connecting a running container.
     Joined {
         id: String,
         address: Box<Address>,
         result: Result<(), Failure>,
         reply: Reply<()>,
     },
-    /// A running container has a place less.
+    /// The result of disconnecting a running container.
     Left {
         id: String,
         address: Box<Address>,
@@ -90,22 +90,22 @@ pub(crate) enum NetworkInput {
     },
 }
 
-/// A network and those that are in it.
+/// A network and its connected containers.
 #[derive(Debug, Clone)]
 pub struct NetworkView {
     /// The network.
     pub network: Network,
-    /// Those that are in it.
+    /// The connected containers.
     pub rows: Vec<NetworkRow>,
 }
 
 /// A running container in a network.
 #[derive(Debug, Clone)]
 pub struct NetworkRow {
-    /// Its id.
+    /// The container ID.
     pub container: String,
-    /// Its name.
+    /// The container name.
     pub name: String,
-    /// Its place there.
+    /// The container's endpoint on the network.
     pub address: Address,
 }

@@ -1,9 +1,9 @@
-//! Draining: what others may be connected to hears of its end only when they have had time to go.
+//! Draining: the stop signal is deferred until clients have had time to disconnect.
 
 use super::{Effect, Input, Lifecycle, Phase};
 
 impl Lifecycle {
-    /// Takes a request whose signal waits until the container has been drained. Whatever else ends it does not wait.
+    /// Handles a stop or restart whose signal waits for the drain. Other requests, such as kill, do not wait.
     pub(super) fn drain_first(&mut self, request: Input) -> Vec<Effect> {
         self.drains_first = true;
         let effects = self.step(request);
@@ -27,7 +27,7 @@ impl Lifecycle {
         }
     }
 
-    /// It has ended by itself, or somebody did not want to wait.
+    /// Cancels the drain because the container exited or was killed.
     pub(super) fn cancel_drain(&mut self) {
         self.draining = false;
         self.pending_signals.clear();
@@ -59,8 +59,8 @@ mod tests {
     fn signal_and_grace_period_start_after_drain() {
         let mut lifecycle = Lifecycle::running(false);
         assert_eq!(lifecycle.step(drain(stop(1))), [Effect::Drain(0)]);
-        assert_eq!(lifecycle.step(drain(stop(2))), [], "both wait for the same");
-        assert_eq!(lifecycle.step(Input::Drained(7)), [], "another run's");
+        assert_eq!(lifecycle.step(drain(stop(2))), [], "both wait for the same drain");
+        assert_eq!(lifecycle.step(Input::Drained(7)), [], "a stale drain is ignored");
         let sent = [Effect::Signal(15), grace(0), Effect::Signal(15), grace(0)];
         assert_eq!(lifecycle.step(Input::Drained(0)), sent);
         assert_eq!(lifecycle.step(Input::Exited), [Effect::Clean]);
@@ -106,7 +106,7 @@ mod tests {
         let effects = lifecycle.step(Input::Launched);
         assert!(
             !effects.contains(&Effect::Signal(15)),
-            "that was for the last run: {effects:?}"
+            "stale signal from the previous run: {effects:?}"
         );
         assert_eq!(lifecycle.step(Input::Drained(0)), []);
     }

@@ -1,29 +1,28 @@
-//! Pausing: from a request to freeze or thaw to its outcome. What is to end is thawed first.
+//! Pause and unpause transitions. A paused container is thawed so that it can exit.
 
 use super::{Effect, Lifecycle, LifecycleEvent, Outcome, Phase, Ticket};
 
-/// Whether the processes stand still.
+/// The state of the cgroup freezer.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum PauseState {
-    /// They run.
+    /// Not frozen.
     #[default]
     None,
-    /// They are being stopped for this request.
+    /// A freeze is in progress for this request.
     Freezing(Ticket),
-    /// They stand still.
     Frozen,
-    /// They are being let go on, for this request or because they are to end.
+    /// A thaw is in progress, for this request or so that the container can exit.
     Thawing(Option<Ticket>),
 }
 
 impl Lifecycle {
-    /// The same container, found frozen.
+    /// Marks an adopted container as frozen.
     pub(crate) fn frozen(mut self) -> Self {
         self.pause_state = PauseState::Frozen;
         self
     }
 
-    /// It stands still, or soon does.
+    /// Whether the container is frozen or freezing.
     pub(crate) fn is_frozen(&self) -> bool {
         match self.pause_state {
             PauseState::Freezing(_) | PauseState::Frozen => true,
@@ -47,7 +46,7 @@ impl Lifecycle {
     }
 
     pub(super) fn unpause(&mut self, ticket: Ticket, effects: &mut Vec<Effect>) {
-        // What does not run is not paused either: dockerd's word for both.
+        // Like dockerd, report "not paused" for a stopped container too.
         if self.phase != Phase::Running {
             return effects.push(Effect::Outcome(ticket, Outcome::NotPaused));
         }
@@ -64,7 +63,7 @@ impl Lifecycle {
 
     pub(super) fn froze(&mut self, ticket: Ticket, done: bool, effects: &mut Vec<Effect>) {
         if self.pause_state != PauseState::Freezing(ticket) {
-            // It has ended meanwhile, and whoever asked for it knows. What came too late must not hold up another run.
+            // The container has exited and the request was already completed. Undo a late freeze that hit the next run.
             if done && matches!(self.phase, Phase::Starting | Phase::Running) {
                 effects.push(Effect::Thaw(None));
             }
@@ -90,7 +89,7 @@ impl Lifecycle {
 
     pub(super) fn thawed(&mut self, ticket: Option<Ticket>, done: bool, effects: &mut Vec<Effect>) {
         if self.pause_state != PauseState::Thawing(ticket) {
-            // It has ended meanwhile.
+            // The container has exited in the meantime.
             return;
         }
         let outcome = if done {
@@ -104,7 +103,8 @@ impl Lifecycle {
         effects.extend(ticket.map(|ticket| Effect::Outcome(ticket, outcome)));
     }
 
-    /// It has ended: nobody waits for what is under way any more. That may take longer than the container is known.
+    /// On exit, fails any pending pause or unpause right away, since its result may arrive after the
+    /// container is removed.
     pub(super) fn reset_pause_state(&mut self, effects: &mut Vec<Effect>) {
         self.thaw_wanted = false;
         if let PauseState::Freezing(ticket) | PauseState::Thawing(Some(ticket)) =
@@ -114,7 +114,7 @@ impl Lifecycle {
         }
     }
 
-    /// Lets it go on, so that it can end.
+    /// Thaws the container so that it can exit.
     pub(super) fn thaw(&mut self, effects: &mut Vec<Effect>) {
         match self.pause_state {
             PauseState::Frozen => {
@@ -193,7 +193,7 @@ mod tests {
             done: true,
         };
         assert_eq!(lifecycle.step(thawed), [Effect::Emit(LifecycleEvent::Unpaused)]);
-        // A stop that overtakes a pause.
+        // A stop arrives during the freeze.
         let mut lifecycle = running();
         lifecycle.step(Input::Pause(1));
         assert_eq!(lifecycle.step(stop(2)), [Effect::Signal(15)]);
@@ -203,7 +203,7 @@ mod tests {
         };
         let effects = lifecycle.step(froze);
         assert_eq!(effects.last(), Some(&Effect::Thaw(None)));
-        // An end that overtakes both.
+        // The container exits during the freeze.
         let mut lifecycle = running();
         lifecycle.step(Input::Pause(1));
         assert_eq!(
@@ -213,7 +213,7 @@ mod tests {
         let late = |done| Input::Froze { ticket: 1, done };
         assert_eq!(lifecycle.step(late(false)), []);
         assert!(!lifecycle.is_frozen());
-        // It froze the next run.
+        // The late freeze hit the next run.
         for input in [Input::Cleaned, Input::Start(2), Input::Launched] {
             lifecycle.step(input);
         }
@@ -225,7 +225,7 @@ mod tests {
         assert_eq!(lifecycle.step(thawed), []);
         let mut killed = running().frozen();
         let kill = |signal| Input::Kill { ticket: 1, signal };
-        assert_eq!(killed.step(kill(10)).len(), 1, "waits in the kernel");
+        assert_eq!(killed.step(kill(10)).len(), 1, "the signal stays pending");
         assert_eq!(killed.step(kill(9)).last(), Some(&Effect::Thaw(None)));
     }
 }

@@ -1,9 +1,9 @@
-//! An end that does not come: the kernel holds a killed process as long as it waits for storage that does not answer.
+//! Handles killed processes that cannot exit because they are blocked on unresponsive storage.
 
 use super::{Effect, Lifecycle, Outcome, Phase, complete_all};
 
 impl Lifecycle {
-    /// Whoever waits for the end hears that it does not come. A restart is carried out when it does.
+    /// Fails all requests that wait for the exit. A requested restart still happens once the process exits.
     pub(super) fn stuck(&mut self, effects: &mut Vec<Effect>) {
         if self.phase != Phase::Running {
             return;
@@ -70,6 +70,6 @@ mod tests {
         lifecycle.step(Input::Exited);
         assert_eq!(lifecycle.step(Input::Cleaned), []);
         assert_eq!(lifecycle.phase(), Phase::Idle);
-        assert_eq!(lifecycle.step(Input::Stuck), [], "that is over");
+        assert_eq!(lifecycle.step(Input::Stuck), [], "ignored after the exit");
     }
 }

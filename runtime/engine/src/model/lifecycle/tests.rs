@@ -1,4 +1,4 @@
-//! The life cycle as tables: inputs on the left, what comes out on the right.
+//! State machine tests: each input with its expected effects.
 
 use super::*;
 
@@ -260,7 +260,7 @@ fn force_removes_a_running_container() {
     );
 }
 
-/// Whatever the order of requests and news, no ticket is answered twice and none is forgotten.
+/// For any order of requests and events, every ticket is completed exactly once.
 #[test]
 fn every_ticket_is_completed_once() {
     for seed in 0..2000u64 {
@@ -303,7 +303,7 @@ fn every_ticket_is_completed_once() {
                 open.insert(ticket);
             }
             completions.extend(apply(&mut lifecycle, input, &mut open));
-            // What has gone hears of nothing any more.
+            // A removed container gets no more inputs, so no ticket may be open.
             assert!(
                 lifecycle.phase() != Phase::Gone || open.is_empty(),
                 "seed {seed}: {open:?}"
@@ -313,14 +313,14 @@ fn every_ticket_is_completed_once() {
             let input = next_event(&lifecycle, true);
             completions.extend(apply(&mut lifecycle, input, &mut open));
         }
-        // What the kernel was asked for is answered by it at some time, however late.
+        // Every freeze, thaw and drain completes eventually.
         while !completions.is_empty() {
             let input = completions.remove(0);
             completions.extend(apply(&mut lifecycle, input, &mut open));
         }
         assert!(
             open.is_empty(),
-            "seed {seed}: {open:?} wait for ever in {lifecycle:?}"
+            "seed {seed}: {open:?} never completed in {lifecycle:?}"
         );
     }
 }
@@ -351,7 +351,7 @@ fn is_request(input: &Input) -> bool {
     }
 }
 
-/// What the world says next in this phase.
+/// The next host event in the current phase.
 fn next_event(lifecycle: &Lifecycle, succeeds: bool) -> Input {
     match lifecycle.phase() {
         Phase::Starting if succeeds => Input::Launched,
@@ -364,7 +364,7 @@ fn next_event(lifecycle: &Lifecycle, succeeds: bool) -> Input {
     }
 }
 
-/// Gives what the kernel will say to the pauses among the effects.
+/// Applies an input and returns the completions for its freeze, thaw and drain effects.
 fn apply(
     lifecycle: &mut Lifecycle,
     input: Input,
@@ -373,7 +373,7 @@ fn apply(
     let mut completions = Vec::new();
     for effect in lifecycle.step(input) {
         if let Effect::Outcome(ticket, _) | Effect::Deliver { ticket, .. } = effect {
-            assert!(open.remove(&ticket), "ticket {ticket} answered twice");
+            assert!(open.remove(&ticket), "ticket {ticket} completed twice");
         }
         let done = completions.len() % 2 == 0;
         if let Effect::Freeze(ticket) = effect {
@@ -427,7 +427,7 @@ fn policy_restarts_until_manual_stop() {
         ],
     );
     check(&mut lifecycle, Input::RestartDue(2), &[]);
-    // A start by hand begins a new series.
+    // A manual start resets the backoff.
     lifecycle.step(Input::Start(4));
     lifecycle.step(Input::Launched);
     lifecycle.step(Input::Exited);
@@ -461,7 +461,7 @@ fn kill_between_runs_cancels_restarts() {
         &[Effect::CancelRestart, done(2)],
     );
     check(&mut lifecycle, Input::RestartDue(1), &[]);
-    // The next run has begun to start.
+    // The next launch is already in progress.
     let mut lifecycle = exited();
     lifecycle.step(Input::Cleaned);
     lifecycle.step(Input::RestartDue(1));
@@ -480,14 +480,14 @@ fn failed_start_is_retried_unless_manual() {
     let mut lifecycle = Lifecycle::idle(false).with_policy(Policy::Always, 0);
     lifecycle.step(Input::Start(1));
     check(&mut lifecycle, Input::LaunchFailed, &[failed(1)]);
-    // With the engine.
+    // A policy start at engine startup.
     lifecycle.step(Input::StartByPolicy(2));
     check(&mut lifecycle, Input::LaunchFailed, &[wait(1, 100), failed(2)]);
     lifecycle.step(Input::RestartDue(1));
     check(&mut lifecycle, Input::LaunchFailed, &[wait(2, 200)]);
     lifecycle.step(Input::RestartDue(2));
     lifecycle.step(Input::Launched);
-    // A restart of what ran.
+    // A restart of a running container.
     let restart = Input::Restart {
         ticket: 3,
         signal: TERM,
@@ -497,7 +497,7 @@ fn failed_start_is_retried_unless_manual() {
     lifecycle.step(Input::Exited);
     lifecycle.step(Input::Cleaned);
     check(&mut lifecycle, Input::LaunchFailed, &[wait(3, 100), failed(3)]);
-    // Somebody stops it while it is being started.
+    // A stop arrives during the launch.
     lifecycle.step(Input::RestartDue(3));
     let stop = Input::Stop {
         ticket: 4,

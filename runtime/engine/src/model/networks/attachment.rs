@@ -1,4 +1,4 @@
-//! What a container wishes of the networks that it is in.
+//! Parses and validates a container's endpoint settings.
 
 use std::net::IpAddr;
 
@@ -8,16 +8,16 @@ use super::{Network, Networks, find_pseudo_network, masked6};
 use crate::model::attachments::{Attachment, BRIDGE, TargetAlias};
 use crate::model::network_failure::NetworkFailure;
 
-/// Names that a container may have in one network; more are refused.
+/// Limit on a container's aliases per network.
 const MAX_ALIASES: usize = 64;
 
-/// Bytes of a name in the domain name system.
+/// Length limit of a DNS name.
 const MAX_NAME_BYTES: usize = 253;
 
-/// Options of Docker's driver that mean something: ignoring them would be wrong.
+/// Prefix of endpoint options that have an effect in Docker, so they are rejected instead of ignored.
 const ENDPOINT_OPTION_PREFIX: &str = "com.docker.network.endpoint.";
 
-/// Has a request call the networks `host` and `none` by their names: it may know them by the ids that lists print.
+/// Rewrites IDs of the `host` and `none` networks in a request to their names.
 pub(crate) fn normalize_pseudo_networks(request: &mut CreateRequest) {
     let Some((name, _)) = find_pseudo_network(&request.host_config.network_mode) else {
         return;
@@ -29,8 +29,7 @@ pub(crate) fn normalize_pseudo_networks(request: &mut CreateRequest) {
     }
 }
 
-/// The networks of a create request, that of its mode first. A network that is not there is an error only when the
-/// container starts.
+/// The networks of a create request, `NetworkMode` first. A missing network is an error only at start.
 pub(crate) fn attachments(
     networks: &Networks,
     request: &CreateRequest,
@@ -73,7 +72,7 @@ fn public_name(name: &str) -> &str {
 }
 
 impl Attachment {
-    /// Checks what a container wishes of a network.
+    /// Validates endpoint settings against a network.
     pub(crate) fn from_settings(
         network: &Network,
         settings: &EndpointSettings,
@@ -117,7 +116,7 @@ impl Attachment {
 }
 
 impl TargetAlias {
-    /// The same in a network of users, where the other one may come later.
+    /// Parses a link on a user-defined network, where the target need not exist yet.
     pub(crate) fn parse_deferred(
         link: &str,
         id_of: &dyn Fn(&str) -> Option<String>,
@@ -164,7 +163,7 @@ fn aliases(requested: &[String]) -> Result<Vec<String>, NetworkFailure> {
     }
 }
 
-/// It can be a name in a hosts file and in the domain name system.
+/// Whether a name is valid in a hosts file and in DNS.
 fn is_valid_name(text: &str) -> bool {
     let letter = |letter: char| !letter.is_whitespace() && !letter.is_control() && !"#/:".contains(letter);
     (1..=MAX_NAME_BYTES).contains(&text.len()) && text.chars().all(letter)
@@ -215,7 +214,7 @@ fn check_addresses(network: &Network, attachment: &Attachment) -> Result<(), Net
     Ok(())
 }
 
-/// Six bytes in hexadecimal, with colons or hyphens between them; not of a group.
+/// Parses a unicast MAC address separated by colons or hyphens.
 fn mac(text: &str) -> Result<[u8; 6], NetworkFailure> {
     let invalid = |reason| NetworkFailure::Invalid {
         option: "MAC address",
@@ -232,7 +231,7 @@ fn mac(text: &str) -> Result<[u8; 6], NetworkFailure> {
         .and_then(|bytes| bytes.try_into().ok())
         .ok_or_else(|| invalid("not six bytes in hexadecimal"))?;
     if bytes[0] & 1 == 1 || bytes == [0; 6] {
-        return Err(invalid("not the address of one interface"));
+        return Err(invalid("not a unicast address"));
     }
     Ok(bytes)
 }

@@ -1,4 +1,4 @@
-//! From a request to make a network to the network.
+//! Turns a network create request into a `Network`.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -9,11 +9,11 @@ use super::{Network, Network6, Networks, masked6};
 use crate::model::error::Failure;
 use crate::model::network_failure::NetworkFailure;
 
-/// A request to make a network, and what is known of the host.
+/// A network create request, plus the relevant host state.
 #[derive(Debug)]
 pub(crate) struct NetworkSpec {
     pub(crate) request: NetworkCreate,
-    /// None: a random one.
+    /// Random if `None`.
     pub(crate) id: Option<String>,
     /// Subnets of the host's interfaces and routes.
     pub(crate) used: Vec<(Ipv4Addr, u8)>,
@@ -21,16 +21,16 @@ pub(crate) struct NetworkSpec {
     pub(crate) has_ipv6: bool,
 }
 
-/// The prefixes that leave room for a gateway and a container, and are no mistake.
+/// Sensible IPv4 prefix lengths that leave space for a gateway and a container.
 const PREFIXES: std::ops::RangeInclusive<u8> = 8..=30;
 
-/// The same for IPv6.
+/// Valid IPv6 prefix lengths.
 const PREFIXES6: std::ops::RangeInclusive<u8> = 16..=112;
 
-/// Bytes of a name, and of all labels and options; more are refused.
+/// Combined size limit of the name, labels and options.
 const MAX_METADATA_BYTES: usize = 16 * 1024;
 
-/// Checks and completes a request. The subnet is chosen here when nobody chose one.
+/// Validates a request and applies defaults, allocating a subnet if none is given.
 pub(crate) fn resolve_network(
     networks: &Networks,
     spec: &NetworkSpec,
@@ -182,7 +182,7 @@ impl Options {
                     return Err(invalid("not an IPv4 address").into());
                 }
                 super::HOST_BINDING_OPTION => {}
-                // Labels for the driver's own messages, as Compose writes them.
+                // Reject other bridge and driver options; unrelated keys are ignored.
                 key if key.starts_with("com.docker.network.bridge.")
                     || key.starts_with("com.docker.network.driver.") =>
                 {
@@ -203,11 +203,11 @@ fn invalid(option: &'static str, value: &str, reason: &'static str) -> NetworkFa
     }
 }
 
-/// An address and the length of its prefix.
+/// Parses CIDR notation.
 fn parse_cidr<T: std::str::FromStr>(option: &'static str, text: &str) -> Result<(T, u8), NetworkFailure> {
     let parts = text.split_once('/').and_then(|(address, length)| {
         let plain = length.bytes().all(|byte| byte.is_ascii_digit());
-        // A prefix is no longer than an address.
+        // The prefix length cannot exceed the address width.
         let fits = |length: &u8| plain && usize::from(*length) <= size_of::<T>() * 8;
         Some((address.parse().ok()?, length.parse().ok().filter(fits)?))
     });
@@ -380,9 +380,9 @@ fn auxiliary_ipv6(
     config.auxiliary_addresses.iter().map(address).collect()
 }
 
-/// A subnet that is nobody else's, as RFC 4193 has them: 40 bits of the network's id, which is random.
+/// A unique local /64 (RFC 4193), using 40 bits of the random network ID.
 fn unique_local_ipv6(networks: &Networks, id: &str) -> Network6 {
-    /// How such addresses begin.
+    /// The `fd00::/8` prefix.
     const LOCAL: u128 = 0xfd << 120;
     const DIGITS: usize = 10;
     const PREFIX: u8 = 64;

@@ -1,4 +1,4 @@
-//! Requests for networks and places as tables, and the table of networks under many changes.
+//! Tests of network creation, endpoint settings and address allocation.
 
 use std::collections::BTreeSet;
 
@@ -114,7 +114,7 @@ fn create_requests_are_validated() {
     );
 }
 
-/// Pools run out with a word, and whatever is asked of the table, no address has two owners.
+/// An exhausted pool returns an error, and no address ever has two owners.
 #[test]
 fn addresses_are_allocated_exclusively() {
     let mut all = networks();
@@ -122,7 +122,7 @@ fn addresses_are_allocated_exclusively() {
         &mut all,
         r#"{"Name":"n","EnableIPv6":true,"IPAM":{"Config":[{"Subnet":"10.9.0.0/29"},{"Subnet":"fd00:9::/64"}]}}"#,
     );
-    let network = all.find("n").expect("made").clone();
+    let network = all.find("n").expect("created").clone();
     let attachment = |settings: &str| {
         let settings = serde_json::from_str(settings).expect("settings");
         Attachment::from_settings(&network, &settings, &|_| None)
@@ -149,7 +149,7 @@ fn addresses_are_allocated_exclusively() {
     assert!(interfaces.iter().all(|name| name.len() == MAX_INTERFACE_NAME_LEN));
     all.release(&endpoints[2]);
     let again = attachment(r#"{"IPAMConfig":{"IPv4Address":"10.9.0.4"},"MacAddress":"02-42-0a-01-02-03"}"#)
-        .expect("wish");
+        .expect("valid settings");
     let endpoint = all
         .allocate_endpoint(&again, &id, "eth0".to_owned(), new_id())
         .expect("free");
@@ -162,7 +162,7 @@ fn addresses_are_allocated_exclusively() {
         all.allocate_endpoint(&again, &other, String::new(), new_id()),
         Err(NetworkFailure::AddressTaken)
     );
-    // The next run of the same container has it, and the end of the last one does not take it away.
+    // The container's next run takes the address over, and releasing the previous endpoint does not free it.
     let next = all
         .allocate_endpoint(&again, &id, "eth0".to_owned(), new_id())
         .expect("its own");
@@ -183,7 +183,7 @@ fn invalid_endpoint_settings_are_rejected() {
         &mut all,
         r#"{"Name":"n","EnableIPv6":true,"IPAM":{"Config":[{"Subnet":"10.9.0.0/29"},{"Subnet":"fd00:9::/64"}]}}"#,
     );
-    let network = all.find("n").expect("made").clone();
+    let network = all.find("n").expect("created").clone();
     let attachment = |settings: &str| {
         let settings = serde_json::from_str(settings).expect("settings");
         Attachment::from_settings(&network, &settings, &|_| None)
@@ -199,7 +199,7 @@ fn invalid_endpoint_settings_are_rejected() {
     );
     assert_eq!(
         error_of(r#"{"MacAddress":"01:00:00:00:00:01"}"#),
-        "invalid MAC address: \"01:00:00:00:00:01\": not the address of one interface"
+        "invalid MAC address: \"01:00:00:00:00:01\": not a unicast address"
     );
     assert_eq!(
         error_of(r#"{"Aliases":["a b"]}"#),
@@ -229,7 +229,7 @@ fn finds_networks_by_name_or_id_prefix() {
     assert_eq!(
         find("0").as_deref(),
         Ok("0"),
-        "a name goes before the beginning of an id"
+        "a name takes precedence over an ID prefix"
     );
     assert_eq!(
         find("000"),
@@ -248,7 +248,7 @@ fn ipv6_addresses_come_from_ip_range() {
         {"Subnet":"fd00:8::/64","IPRange":"fd00:8::10/126","AuxiliaryAddresses":{"x":"fd00:8::11"}}]}}"#;
     create(&mut all, ranged);
     let in_range = Attachment::from_settings(
-        &all.find("r").expect("made").clone(),
+        &all.find("r").expect("created").clone(),
         &serde_json::from_str("{}").expect("settings"),
         &|_| None,
     )

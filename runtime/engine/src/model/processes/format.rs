@@ -1,22 +1,22 @@
-//! The columns of `ps`: the two usual views, and lists that clients choose.
+//! `ps` output formats: `-ef`, `aux` and custom `-o` lists.
 
 use super::{Host, Process, TICKS_PER_SECOND};
 
 const DAY: u64 = 86_400;
 
-/// Columns asked for at a time; there are not that many different ones.
+/// Limit on requested columns; more than there are distinct ones.
 const MAX_COLUMNS: usize = 64;
 
-/// Why a view is refused.
+/// Invalid `ps` arguments.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PsFormatError {
-    /// Other arguments than the usual ones.
+    /// Unsupported arguments.
     #[error("ps arguments {0:?} are not supported: -ef, aux and -o with a list of columns are")]
     Arguments(String),
-    /// A column that nobody has heard of.
+    /// An unknown column.
     #[error("ps: error: unknown user-defined format specifier {0:?}")]
     Column(String),
-    /// Docker's tools look for it.
+    /// Docker requires a PID column.
     #[error("Couldn't find PID field in ps output")]
     NoPid,
 }
@@ -54,7 +54,7 @@ enum Field {
     Group,
 }
 
-/// The columns that have names: name, title, field.
+/// The `-o` specifiers: name, title, field.
 const COLUMNS: [(&str, &str, Field); 39] = [
     ("pid", "PID", Field::Pid),
     ("tgid", "TGID", Field::Pid),
@@ -129,7 +129,7 @@ pub(crate) struct PsFormat {
 }
 
 impl PsFormat {
-    /// Reads the arguments of `ps`; without any they are `-ef`.
+    /// Parses `ps` arguments; the default is `-ef`.
     pub(crate) fn parse(arguments: &str) -> Result<Self, PsFormatError> {
         let preset = |columns: &[(&str, Field)]| Self {
             columns: columns
@@ -180,7 +180,7 @@ impl PsFormat {
     }
 }
 
-/// A column by its name, which may bring a title of its own.
+/// Parses `name` or `name=TITLE`.
 fn column(text: &str) -> Result<(String, Field), PsFormatError> {
     let (name, title) = text
         .split_once('=')
@@ -221,7 +221,7 @@ fn format_field(field: Field, process: &Process, host: &Host) -> String {
         Field::Resident => (process.resident / 1024).to_string(),
         Field::Virtual => (process.virtual_size / 1024).to_string(),
         Field::Nice => process.nice.to_string(),
-        // The scale of `ps`: 19 for what has no wishes.
+        // On the `ps` scale, nice 0 is priority 19.
         Field::Priority => (39 - process.priority).to_string(),
         Field::Threads => process.threads.to_string(),
         Field::Session => process.session.to_string(),
@@ -229,7 +229,7 @@ fn format_field(field: Field, process: &Process, host: &Host) -> String {
     }
 }
 
-/// `[d-]hh:mm:ss`, or without hours when there are none and they need not be.
+/// Formats `[d-]hh:mm:ss`, omitting zero hours unless `hours` is set.
 fn clock(seconds: u64, hours: bool) -> String {
     let (days, rest) = (seconds / DAY, seconds % DAY);
     let (hour, minute, second) = (rest / 3600, rest / 60 % 60, rest % 60);
@@ -240,7 +240,7 @@ fn clock(seconds: u64, hours: bool) -> String {
     }
 }
 
-/// The time of day of the last 24 hours, in UTC; the day of what is older.
+/// The start time in UTC if within the last 24 hours, otherwise the date.
 fn started(process: &Process, host: &Host) -> String {
     const MONTHS: [&str; 12] = [
         "Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec",

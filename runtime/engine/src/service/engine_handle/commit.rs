@@ -1,4 +1,4 @@
-//! A container becomes an image.
+//! `commit`: creates an image from a container.
 
 use std::sync::Arc;
 
@@ -12,35 +12,35 @@ use crate::model::error::Failure;
 use crate::model::inputs::Change;
 use crate::model::merge;
 
-/// What image is to be made of a container.
+/// Options of a commit.
 #[derive(Debug, Clone, Default)]
 pub struct Commit {
-    /// Its name, if it gets one.
+    /// The new image's name, if any.
     pub name: Option<String>,
-    /// What is added to the container's own configuration, and goes before it: a document of that form.
+    /// A JSON `Config` that is merged over the container's.
     pub config: Value,
     /// Instructions, as in a Dockerfile.
     pub changes: Vec<String>,
-    /// A comment that is kept.
+    /// The commit message.
     pub comment: String,
-    /// Whose it is.
+    /// The image's author.
     pub author: String,
-    /// A running container stands still meanwhile.
+    /// Pause a running container during the commit.
     pub pauses: bool,
 }
 
 impl Containers<'_> {
-    /// Makes an image of one; returns its id.
+    /// Creates an image from a container and returns its ID.
     ///
     /// # Errors
-    /// When the configuration or an instruction is not understood, or the disk refuses.
+    /// If the configuration or an instruction is invalid, or on I/O errors.
     pub async fn commit(self, reference: &str, commit: Commit) -> Result<String, Failure> {
         let files = self.files(reference).await?;
         let container = Arc::clone(files.container());
         let config = merged(&container.config, &commit.config)?;
         let pauses = commit.pauses && container.run.status == Status::Running && !container.run.paused;
         let (engine, options, source) = (self.0.clone(), commit.clone(), Arc::clone(&container));
-        // A client that goes away must not leave it paused.
+        // Run in a separate task, so that a client disconnect cannot leave the container paused.
         let result = tokio::spawn(async move {
             let id = &source.id;
             if pauses {
@@ -48,7 +48,7 @@ impl Containers<'_> {
             }
             let result = create_image(&engine, &source, options, config).await;
             if pauses {
-                // It may have been ended meanwhile; then there is nothing to go on.
+                // The unpause fails if the container was stopped in the meantime.
                 if let Err(error) = engine.handle.change(id, Change::Unpause).await {
                     tracing::warn!(container = id, %error, "a container was not unpaused after a commit");
                 }
@@ -99,8 +99,7 @@ async fn create_image(
     Ok(result.await?.id)
 }
 
-/// What containers of the image take over: what the request says, completed from the container's own configuration as a
-/// container is from its image's.
+/// The new image's configuration: the request merged over the container's, by the same rules as for create.
 fn merged(config: &ContainerConfig, overrides: &Value) -> Result<ImageConfig, Failure> {
     let overrides = if overrides.is_null() {
         ContainerConfig::default()
@@ -142,9 +141,9 @@ mod tests {
         for nothing in ["null", "{}", r#"{"User":"","Env":null,"Labels":null,"Cmd":[]}"#] {
             let config = merge_with(nothing);
             assert_eq!(config.env, ["A=1", "Q=1"], "{nothing}");
-            assert_eq!(config.cmd.expect("words").0, ["x"], "{nothing}");
-            assert_eq!(config.entrypoint.expect("words").0, ["/bin/sh"], "{nothing}");
-            assert_eq!(config.shell.expect("words"), ["/bin/ash", "-c"], "{nothing}");
+            assert_eq!(config.cmd.expect("a value").0, ["x"], "{nothing}");
+            assert_eq!(config.entrypoint.expect("a value").0, ["/bin/sh"], "{nothing}");
+            assert_eq!(config.shell.expect("a value"), ["/bin/ash", "-c"], "{nothing}");
             assert_eq!(
                 (config.user.as_str(), config.labels.len()),
                 ("me", 1),
@@ -155,7 +154,7 @@ mod tests {
             r#"{"Env":["A=b"],"Cmd":["y"],"Labels":{"z":"1"},"ExposedPorts":{"6/tcp":{}},"Volumes":{"/w":{}}}"#,
         );
         assert_eq!(config.env, ["A=b", "Q=1"]);
-        assert_eq!(config.cmd.expect("words").0, ["y"]);
+        assert_eq!(config.cmd.expect("a value").0, ["y"]);
         assert_eq!(
             (
                 config.labels.len(),
@@ -170,7 +169,7 @@ mod tests {
     fn empty_entrypoint_clears_the_containers() {
         let config = merge_with(r#"{"Entrypoint":[],"Cmd":["echo"]}"#);
         assert!(config.entrypoint.is_none_or(|args| args.0.is_empty()));
-        assert_eq!(config.cmd.expect("words").0, ["echo"]);
+        assert_eq!(config.cmd.expect("a value").0, ["echo"]);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! What is asked about containers.
+//! Container operations.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -25,7 +25,7 @@ use crate::model::inputs::{Change, ContainerSnapshot, CreateSpec, Created, Ident
 use crate::model::lifecycle::Outcome;
 use crate::model::processes::PsFormat;
 
-/// How long the answer to a kill waits for the end; Docker's. A process that the kernel holds ends when it is let go.
+/// How long `kill` waits for the exit, as in Docker. A process in uninterruptible sleep may exit later.
 const KILL_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 const SIGKILL: i32 = 9;
@@ -44,34 +44,34 @@ pub struct ProcessTable {
 }
 
 impl Containers<'_> {
-    /// All of them, the newest first.
+    /// Lists all containers, newest first.
     ///
     /// # Errors
-    /// When the engine ends.
+    /// If the engine is shutting down.
     pub async fn list(self) -> Result<Vec<Arc<Container>>, Failure> {
         self.0.handle.list().await
     }
 
-    /// One by its id, its name or the beginning of its id.
+    /// Finds a container by ID, name or ID prefix.
     ///
     /// # Errors
-    /// When it means none, or several.
+    /// If the reference is unknown or ambiguous.
     pub async fn find(self, reference: &str) -> Result<ContainerSnapshot, Failure> {
         self.0.handle.find(reference).await
     }
 
-    /// Makes one. Without a name one is chosen.
+    /// Creates a container, generating a name if none is given.
     ///
     /// # Errors
-    /// When its image is missing, or what is asked for cannot be.
+    /// If the image is missing or the request is invalid.
     pub async fn create(self, name: Option<String>, request: CreateRequest) -> Result<Created, Failure> {
         self.create_as(Identity::default(), name, request).await
     }
 
-    /// The same for a container that has its id already.
+    /// Like `create`, with a preassigned ID.
     ///
     /// # Errors
-    /// Also when another one has that id.
+    /// As `create`, or if the ID is taken.
     pub async fn create_as(
         self,
         identity: Identity,
@@ -109,7 +109,7 @@ impl Containers<'_> {
                     drop(self.change(&created.id, removal).await);
                     return Err(refusal);
                 }
-                // The start makes it, or says why not.
+                // The start will create the directory or report the error.
                 Err(error) => tracing::debug!(container = created.id, %error, "no working directory yet"),
                 Ok(()) => {}
             }
@@ -117,10 +117,10 @@ impl Containers<'_> {
         Ok(created)
     }
 
-    /// Starts one; false when it ran already.
+    /// Starts a container; returns false if it was already running.
     ///
     /// # Errors
-    /// When it cannot run, or is paused.
+    /// If the launch fails or the container is paused.
     pub async fn start(self, reference: &str) -> Result<bool, Failure> {
         let _in_progress = self.0.actions.shared.starts.begin();
         if self.find(reference).await?.container.run.paused {
@@ -129,18 +129,18 @@ impl Containers<'_> {
         self.change(reference, Change::Start).await
     }
 
-    /// Changes its life; false when it was so already.
+    /// Applies a lifecycle operation; returns false if the container was already in that state.
     ///
     /// # Errors
-    /// When its state does not allow that.
+    /// If the container's state does not allow the operation.
     pub async fn change(self, reference: &str, change: Change) -> Result<bool, Failure> {
         Ok(self.0.handle.change(reference, change).await? != Outcome::NotModified)
     }
 
-    /// Sends a signal. Waits for the end if it is one that nobody survives.
+    /// Sends a signal. For `SIGKILL`, also waits for the exit.
     ///
     /// # Errors
-    /// When it does not run.
+    /// If the container is not running.
     pub async fn kill(self, reference: &str, signal: i32) -> Result<(), Failure> {
         let as_kill_error = |failure| {
             if matches!(failure, Failure::NoSuchContainer(_)) {
@@ -155,25 +155,25 @@ impl Containers<'_> {
             .await
             .map_err(as_kill_error)?;
         if signal == SIGKILL {
-            // Whoever removes it next must not find it running.
+            // Wait, so that a following `rm` does not find the container running.
             let exited = run.wait_for(|run| !run.running || run.exits > exits);
             drop(tokio::time::timeout(KILL_WAIT_TIMEOUT, exited).await);
         }
         Ok(())
     }
 
-    /// Gives it another name.
+    /// Renames a container.
     ///
     /// # Errors
-    /// When the name is none, or somebody else's.
+    /// If the name is invalid or taken.
     pub async fn rename(self, reference: &str, name: &str) -> Result<(), Failure> {
         self.0.handle.rename(reference, name).await
     }
 
-    /// Gives it other limits or another restart policy; returns what was left out, in Docker's words.
+    /// Updates limits or the restart policy. Returns Docker's warnings for ignored options.
     ///
     /// # Errors
-    /// When that cannot be changed.
+    /// If the update is invalid or cannot be applied.
     pub async fn update(
         self,
         reference: &str,
@@ -190,10 +190,10 @@ impl Containers<'_> {
         Ok(due.map(|(_, text)| text).collect())
     }
 
-    /// Takes another host's part of the configuration before a start. `moves`: it says which networks and links.
+    /// Replaces a container's `HostConfig` before a start. With `sets_networks`, also its networks and links.
     ///
     /// # Errors
-    /// When it runs, or what is asked for cannot be.
+    /// If the container is running or the request is invalid.
     pub async fn configure(
         self,
         reference: &str,
@@ -203,10 +203,10 @@ impl Containers<'_> {
         self.0.handle.configure(reference, request, sets_networks).await
     }
 
-    /// Removes those that do not run and for which `goes` is true. Returns their ids, and the bytes that they had.
+    /// Removes stopped containers that match `should_prune`. Returns their IDs and the bytes reclaimed.
     ///
     /// # Errors
-    /// When the engine ends.
+    /// If the engine is shutting down.
     pub async fn prune(
         self,
         should_prune: impl Fn(&Container) -> bool + Send,
@@ -227,7 +227,7 @@ impl Containers<'_> {
             if gate.is_some_and(|gate| gate.is_needed(&container.id)) {
                 continue;
             }
-            // One that was started or removed meanwhile is left alone.
+            // Skip containers that were started or removed in the meantime.
             let removal = Change::Remove {
                 force: false,
                 volumes: false,
@@ -241,51 +241,51 @@ impl Containers<'_> {
         Ok((deleted, reclaimed))
     }
 
-    /// Bytes of the files that each has changed or made.
+    /// Sizes of the containers' writable layers, in bytes.
     ///
     /// # Errors
-    /// When the engine ends.
+    /// If the engine is shutting down.
     pub async fn writable_layer_sizes(self, ids: Vec<String>) -> Result<Vec<u64>, Failure> {
         self.0.actions.writable_layer_sizes(ids).await
     }
 
-    /// Where its files are.
+    /// Host paths of a container's files.
     #[must_use]
     pub fn paths(self, container: &Container) -> Paths {
         self.0.actions.paths(&container.id)
     }
 
-    /// The AppArmor profile that it runs with, or would.
+    /// The container's effective AppArmor profile.
     #[must_use]
     pub fn profile(self, container: &Container) -> String {
         let facts = self.0.actions.shared.current_host_info();
         berth_plan::reported_profile(&container.spec, &facts).to_owned()
     }
 
-    /// Reads its log; the receiver gives batches of frames and ends when there is no more to come.
+    /// Reads a container's log. The channel yields batches of frames and closes at the end.
     #[must_use]
     pub fn logs(self, found: &ContainerSnapshot, options: LogOptions) -> mpsc::Receiver<io::Result<Bytes>> {
         let path = self.paths(&found.container).log;
         logs::read(path.into(), options, found.run.clone())
     }
 
-    /// A live connection to its input and output, or to those of an exec.
+    /// Attaches to the stdio of a container or exec.
     ///
     /// # Errors
-    /// When it does not run.
+    /// If the process is not running.
     pub async fn attach(self, id: &str, attach: AttachStreams) -> Result<Attached, Failure> {
         self.0.actions.attach(id, attach).await
     }
 
-    /// Tells that a client has attached itself.
+    /// Emits an `attach` event.
     pub fn emit_attached(self, container: &Container) {
         self.emit(container, "attach", BTreeMap::new());
     }
 
-    /// Sets the size of its terminal.
+    /// Resizes a container's TTY.
     ///
     /// # Errors
-    /// When it does not run.
+    /// If the container is not running.
     pub async fn resize(self, reference: &str, rows: u16, columns: u16) -> Result<(), Failure> {
         let container = self.find(reference).await?.container;
         if container.run.status != Status::Running {
@@ -293,7 +293,7 @@ impl Containers<'_> {
             return Err(Failure::ContainerNotRunning { id });
         }
         match self.0.actions.resize(&container.id, rows, columns).await {
-            // dockerd too takes the size of a terminal that is not there: clients ask without a look whether there is one.
+            // Like dockerd, accept a resize without a TTY: clients send it without checking.
             Ok(()) | Err(Failure::Exec(ExecError::NoTerminal { .. })) => {}
             Err(failure) => return Err(failure),
         }
@@ -303,10 +303,10 @@ impl Containers<'_> {
         Ok(())
     }
 
-    /// What runs in it, in the columns that these arguments of `ps` ask for.
+    /// Lists a container's processes, formatted according to the `ps` arguments.
     ///
     /// # Errors
-    /// When it does not run, or the arguments are not understood.
+    /// If the container is not running or the arguments are unsupported.
     pub async fn processes(self, reference: &str, arguments: &str) -> Result<ProcessTable, Failure> {
         let view = PsFormat::parse(arguments)?;
         let container = self.find(reference).await?.container;
@@ -324,23 +324,23 @@ impl Containers<'_> {
         })
     }
 
-    /// One look at what a running one uses, its interfaces included.
+    /// Takes one stats sample of a running container, including network counters.
     ///
     /// # Errors
-    /// When it does not run any more.
+    /// If the container has exited.
     pub async fn sample(self, container: &Arc<Container>) -> Result<Sample, Failure> {
         self.0.actions.sample(container).await
     }
 
-    /// What the control groups of a running one say.
+    /// Reads a running container's cgroup counters.
     ///
     /// # Errors
-    /// When it does not run any more.
+    /// If the container has exited.
     pub async fn usage(self, container: &Container) -> Result<Usage, Failure> {
         self.0.actions.usage(container).await
     }
 
-    /// Tells of it with all its attributes, and these.
+    /// Emits a container event with the container's attributes plus `more`.
     pub(super) fn emit(self, container: &Container, action: &str, more: BTreeMap<String, String>) {
         let mut attributes = container.attributes();
         attributes.extend(more);
@@ -363,7 +363,7 @@ fn has_links(request: &CreateRequest) -> bool {
         .is_some()
 }
 
-/// What `--mount` binds has to be there; what `-v` binds is made.
+/// Checks that `--mount` bind sources exist; `-v` sources are created on demand.
 async fn check_sources(request: &CreateRequest) -> Result<(), Failure> {
     let mounts = request.host_config.mounts.iter().flatten();
     let sources = mounts.filter(|mount| {

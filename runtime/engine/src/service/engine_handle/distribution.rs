@@ -1,4 +1,4 @@
-//! What a registry has under a name, without pulling it.
+//! Inspects an image in its registry without pulling it.
 
 use berth_images::Reference;
 use berth_registry::Credentials;
@@ -9,10 +9,10 @@ use super::pull::pull_error;
 use crate::model::error::Failure;
 
 impl Images<'_> {
-    /// Asks the registry for what a name means there, and for which platforms it is.
+    /// Fetches an image's manifest descriptor and platforms from its registry.
     ///
     /// # Errors
-    /// When the registry has it not, not for this user, or does not answer.
+    /// If the image is not found, access is denied or the registry is unreachable.
     pub async fn describe(
         self,
         reference: &str,

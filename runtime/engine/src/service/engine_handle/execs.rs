@@ -1,4 +1,4 @@
-//! What is asked about further processes in containers.
+//! Exec operations.
 
 use std::time::Duration;
 
@@ -11,14 +11,14 @@ use crate::model::error::Failure;
 use crate::model::execs::ExecHandle;
 use crate::model::inputs::PendingExec;
 
-/// How long a new size waits for a process that is being started.
+/// How long a resize waits for the exec's process to start.
 const LAUNCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The execs of an engine.
 #[derive(Debug, Clone, Copy)]
 pub struct Execs<'a>(pub(super) &'a EngineHandle);
 
-/// An exec that is to be launched now: it can be done once.
+/// An exec claimed for launch, which can happen only once.
 #[derive(Debug)]
 pub struct ClaimedExec {
     engine: EngineHandle,
@@ -26,26 +26,26 @@ pub struct ClaimedExec {
 }
 
 impl Execs<'_> {
-    /// Makes one in a running container; returns its id.
+    /// Creates an exec in a running container and returns its ID.
     ///
     /// # Errors
-    /// When the container does not run, or what is asked for cannot be.
+    /// If the container is not running or the request is invalid.
     pub async fn create(self, container: &str, config: ExecConfig) -> Result<String, Failure> {
         self.0.handle.create_exec(container, config).await
     }
 
-    /// One by its id.
+    /// Finds an exec by ID.
     ///
     /// # Errors
-    /// When there is none.
+    /// If there is no such exec.
     pub async fn find(self, id: &str) -> Result<ExecHandle, Failure> {
         self.0.handle.find_exec(id).await
     }
 
-    /// Takes the one chance to launch it.
+    /// Claims an exec for launch.
     ///
     /// # Errors
-    /// When it was taken before, or the container does not run.
+    /// If it was already started or the container is not running.
     pub async fn claim(self, id: &str, start: ExecStart) -> Result<ClaimedExec, Failure> {
         Ok(ClaimedExec {
             pending: self.0.handle.begin_exec(id, start).await?,
@@ -53,13 +53,13 @@ impl Execs<'_> {
         })
     }
 
-    /// Sets the size of its terminal.
+    /// Resizes an exec's TTY.
     ///
     /// # Errors
-    /// When it does not run.
+    /// If the exec is not running.
     pub async fn resize(self, id: &str, rows: u16, columns: u16) -> Result<(), Failure> {
         let mut found = self.find(id).await?;
-        // The client tells the size as soon as it has its answer, which may be before the process is there.
+        // Clients resize as soon as they get the start response, which may be before the process exists.
         let settled = found
             .state
             .wait_for(|state| !state.was_started || state.pid != 0 || !state.running);
@@ -72,17 +72,17 @@ impl Execs<'_> {
 }
 
 impl ClaimedExec {
-    /// What was asked for, and what becomes of it.
+    /// The exec's configuration and live state.
     #[must_use]
     pub fn handle(&self) -> &ExecHandle {
         &self.pending.handle
     }
 
-    /// The ends of its input and output. Whether output comes in frames is what the start says, also where the creation
-    /// said otherwise.
+    /// Attaches to the exec's stdio. The start request decides whether output is multiplexed, overriding the
+    /// create request.
     ///
     /// # Errors
-    /// When the keeper refuses; the exec has ended then.
+    /// If the keeper rejects the attach; the exec is then marked as failed.
     pub async fn attach(&self, raw: bool) -> Result<Attached, Failure> {
         let exec = &self.pending.handle.exec;
         let config = &exec.config;
@@ -99,10 +99,10 @@ impl ClaimedExec {
         attached
     }
 
-    /// Starts its process.
+    /// Starts the exec's process.
     ///
     /// # Errors
-    /// When that does not start.
+    /// If the launch fails.
     pub async fn launch(self) -> Result<(), Failure> {
         let PendingExec { container, spec, .. } = self.pending;
         self.engine.actions.launch_exec(&container, spec).await

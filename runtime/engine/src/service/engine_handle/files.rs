@@ -1,4 +1,4 @@
-//! Files of a container: what is at a path, archives out of it and into it, its changes, and all of it.
+//! Container file operations: stat, copy in and out, diff and export.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -16,17 +16,17 @@ use crate::host::transfers::{StallPolicy, TransferSlots};
 use crate::model::container::{Container, Status};
 use crate::model::error::Failure;
 
-/// How long the news of an end may take once its process is gone; then the look at it fails.
+/// How long to wait for the exit event of a vanished process before the file access fails.
 const EXIT_EVENT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The files of a container. As long as this is held it is neither started nor removed.
+/// Access to a container's files. While it is held, the container cannot be started or removed.
 #[derive(Debug, Clone)]
 pub struct Files {
     engine: EngineHandle,
     held: Arc<HeldContainer>,
 }
 
-/// Everything that a container has, ready to be written.
+/// A container's rootfs, opened for export.
 #[derive(Debug)]
 pub struct Export {
     files: Files,
@@ -34,7 +34,7 @@ pub struct Export {
 }
 
 impl Containers<'_> {
-    /// The files of one, as it is then.
+    /// Locks a container for file access.
     ///
     /// # Errors
     /// When there is no such container.
@@ -59,7 +59,7 @@ impl Containers<'_> {
             match opened {
                 Ok(opened) => root = Some(opened),
                 Err(failure) => {
-                    // It may have ended a moment ago.
+                    // The container may have just exited.
                     let exited = found.run.wait_for(|run| !run.running);
                     if tokio::time::timeout(EXIT_EVENT_TIMEOUT, exited).await.is_err() {
                         return Err(failure);
@@ -77,22 +77,22 @@ impl Containers<'_> {
 }
 
 impl Files {
-    /// Whose they are.
+    /// The container that these files belong to.
     #[must_use]
     pub fn container(&self) -> &Arc<Container> {
         &self.held.container
     }
 
-    /// How long a client may pause in the middle of an archive of them.
+    /// The stall policy for a transfer of these files.
     #[must_use]
     pub fn stall_policy(&self, slots: &TransferSlots) -> StallPolicy {
         slots.stall_policy_with(Arc::downgrade(&self.held.view))
     }
 
-    /// What is at a path.
+    /// Stats a path.
     ///
     /// # Errors
-    /// When nothing is there.
+    /// If the path does not exist.
     pub async fn stat(&self, path: &str) -> Result<PathStat, Failure> {
         let (files, path) = (self.clone(), path.to_owned());
         let actions = &self.engine.actions;
@@ -101,19 +101,19 @@ impl Files {
             .await?
     }
 
-    /// Writes what is at a path as an archive. May block.
+    /// Writes a path as a tar archive. May block.
     ///
     /// # Errors
-    /// When nothing is there, or the writer refuses.
+    /// If the path does not exist or the write fails.
     pub fn pack(&self, path: &str, writer: &mut dyn Write) -> Result<(), Failure> {
         self.engine.actions.resolve_path(&self.held, path)?.pack(writer)
     }
 
-    /// Puts an archive into the directory at a path. With `keep_files` no file takes a directory's place, or the other way
-    /// round; with `own` everything belongs to the container's user. May block.
+    /// Extracts an archive into a directory. `keep_files` forbids replacing a directory with a file or vice
+    /// versa; `chown` gives everything to the container's user. May block.
     ///
     /// # Errors
-    /// When the path is no directory or cannot be written, or the archive is none.
+    /// If the path is not a writable directory or the archive is invalid.
     pub fn extract(
         &self,
         path: &str,
@@ -135,10 +135,10 @@ impl Files {
         actions.resolve_path(&self.held, path)?.extract(archive, options)
     }
 
-    /// Makes directories for the container's root where nothing is.
+    /// Creates missing directories, owned by the container's root user.
     ///
     /// # Errors
-    /// When the disk refuses.
+    /// On I/O errors.
     pub(crate) async fn create_directories(&self, paths: Vec<String>) -> Result<(), Failure> {
         let files = self.clone();
         let create = move || {
@@ -157,19 +157,19 @@ impl Files {
         self.engine.actions.blocking(create).await?
     }
 
-    /// Refuses a path that nobody can write to.
+    /// Checks that a path is writable.
     ///
     /// # Errors
-    /// What is read-only.
+    /// If the mount or rootfs is read-only.
     pub fn check_writable(&self, path: &str) -> Result<(), Failure> {
         let error = self.engine.actions.read_only_error(self.container(), path);
         error.map_or(Ok(()), Err)
     }
 
-    /// What the container has changed of its image.
+    /// The container's file changes relative to its image.
     ///
     /// # Errors
-    /// When the disk refuses.
+    /// On I/O errors.
     pub async fn changes(&self) -> Result<Vec<DiffEntry>, Failure> {
         let actions = &self.engine.actions;
         let container = Arc::clone(self.container());
@@ -179,10 +179,10 @@ impl Files {
             .await
     }
 
-    /// Gets ready to write everything: what can fail fails here.
+    /// Prepares an export, so that errors surface before streaming starts.
     ///
     /// # Errors
-    /// When the root cannot be had.
+    /// If the rootfs cannot be opened.
     pub async fn export(self) -> Result<Export, Failure> {
         let files = self.clone();
         let root = self
@@ -197,10 +197,10 @@ impl Files {
 }
 
 impl Export {
-    /// Writes it as an archive, without what is mounted in the container. May block.
+    /// Writes the rootfs as a tar archive, excluding mounts. May block.
     ///
     /// # Errors
-    /// When the disk or the writer refuses.
+    /// If reading or writing fails.
     pub fn write(&self, writer: &mut dyn Write) -> Result<(), Failure> {
         let Files { engine, held } = &self.files;
         engine.actions.export(held, &self.root, writer)

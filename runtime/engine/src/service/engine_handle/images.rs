@@ -1,4 +1,4 @@
-//! What is asked about images.
+//! Image operations.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -21,22 +21,22 @@ use crate::model::error::Failure;
 use crate::model::image_names::ImageNames;
 use crate::model::names::SHORT_ID_LEN;
 
-/// Only what nobody calls by a name is pruned, or what nobody needs: conflicts do not count.
+/// Prune selects only untagged or unused images, so it can ignore conflicts.
 const FORCE_REMOVAL: RemoveImageOptions = RemoveImageOptions {
     force: true,
     keep_parents: true,
 };
 
-/// What becomes of an archive that is imported.
+/// Options of an import.
 #[derive(Debug, Clone, Default)]
 pub struct Import {
-    /// What the image is called.
+    /// The image's name.
     pub name: Option<String>,
     /// Instructions of a Dockerfile that change its configuration.
     pub changes: Vec<String>,
-    /// What is said about it.
+    /// The commit message.
     pub message: String,
-    /// What it is for; this machine, unless that is said.
+    /// The image's platform; this host's by default.
     pub platform: Platform,
 }
 
@@ -45,31 +45,31 @@ pub struct Import {
 pub struct Images<'a>(pub(crate) &'a EngineHandle);
 
 impl Images<'_> {
-    /// All of them.
+    /// Lists all images.
     ///
     /// # Errors
-    /// When the engine ends.
+    /// If the engine is shutting down.
     pub async fn list(self) -> Result<Vec<Image>, Failure> {
         self.0.actions.with_images(ImageStore::list).await
     }
 
-    /// One by its name, its id or the beginning of its id.
+    /// Finds an image by name, ID or ID prefix.
     ///
     /// # Errors
-    /// When it means none, or several.
+    /// If the reference is unknown or ambiguous.
     pub async fn find(self, reference: &str) -> Result<Image, Failure> {
         self.0.actions.image(reference).await
     }
 
-    /// By id, the image that each was made of, as long as that is there.
+    /// Maps image IDs to their parents, where those still exist.
     ///
     /// # Errors
-    /// When the engine ends.
+    /// If the engine is shutting down.
     pub async fn parents(self) -> Result<BTreeMap<String, String>, Failure> {
         self.0.actions.with_images(|images| Ok(images.parents())).await
     }
 
-    /// How one came about, the first step first, and the bytes that each step added.
+    /// An image's history, oldest step first, with the bytes each step added.
     ///
     /// # Errors
     /// When there is no such image.
@@ -81,7 +81,7 @@ impl Images<'_> {
             .await
     }
 
-    /// When one was given a name last, in nanoseconds since 1970; 0 for one without a name.
+    /// When an image was last tagged, in Unix nanoseconds; 0 if untagged.
     ///
     /// # Errors
     /// When there is no such image.
@@ -95,42 +95,42 @@ impl Images<'_> {
         Ok(since.map_or(0, |since| i64::try_from(since.as_nanos()).unwrap_or(i64::MAX)))
     }
 
-    /// Which image every name means.
+    /// Maps image names to image IDs.
     ///
     /// # Errors
-    /// When the engine ends.
+    /// If the engine is shutting down.
     pub async fn names(self) -> Result<ImageNames, Failure> {
         self.0.actions.image_names().await
     }
 
-    /// How many there are.
+    /// The number of images.
     ///
     /// # Errors
-    /// When the engine ends.
+    /// If the engine is shutting down.
     pub async fn count(self) -> Result<usize, Failure> {
         self.0.actions.image_count().await
     }
 
-    /// Bytes of each by its id.
+    /// Image sizes in bytes, by image ID.
     ///
     /// # Errors
-    /// When the engine ends.
+    /// If the engine is shutting down.
     pub async fn sizes(self) -> Result<BTreeMap<String, u64>, Failure> {
         self.0.actions.image_sizes().await
     }
 
-    /// Bytes of the layers of all, each counted once.
+    /// Total size of all layers in bytes, counting shared ones once.
     ///
     /// # Errors
-    /// When the engine ends.
+    /// If the engine is shutting down.
     pub async fn layers_size(self) -> Result<u64, Failure> {
         self.0.actions.layers_size().await
     }
 
-    /// Makes one of an archive of a root file system.
+    /// Creates an image from a rootfs archive.
     ///
     /// # Errors
-    /// When the archive is none, an instruction is not understood, or the disk refuses.
+    /// If the archive or an instruction is invalid, or on I/O errors.
     pub async fn import(
         self,
         archive: impl Read + Send + 'static,
@@ -154,10 +154,10 @@ impl Images<'_> {
         Ok(image)
     }
 
-    /// The same with an archive of a web server.
+    /// Like `import`, downloading the archive from a URL.
     ///
     /// # Errors
-    /// When the server does not have it, and as above.
+    /// As `import`, or if the download fails.
     pub async fn import_url(self, url: &str, options: Import) -> Result<Image, Failure> {
         let file = self
             .0
@@ -167,10 +167,10 @@ impl Images<'_> {
         self.import(file.into_reader(), options).await
     }
 
-    /// Gives one a further name.
+    /// Tags an image.
     ///
     /// # Errors
-    /// When there is no such image, or the name is none.
+    /// If there is no such image or the name is invalid.
     pub async fn tag(self, source: &str, name: &str) -> Result<(), Failure> {
         let (from, to) = (source.to_owned(), name.to_owned());
         let tagged = self.0.actions.with_images(move |images| images.tag(&from, &to));
@@ -180,10 +180,10 @@ impl Images<'_> {
         Ok(())
     }
 
-    /// Takes a name from one, or removes it.
+    /// Untags or removes an image.
     ///
     /// # Errors
-    /// When a container needs it, or it has several names.
+    /// If a container uses the image, or it has several tags.
     pub async fn remove(
         self,
         reference: &str,
@@ -207,10 +207,10 @@ impl Images<'_> {
         Ok(removed)
     }
 
-    /// Removes those that no container needs and for which `goes` is true. Returns what is gone, and the bytes that it had.
+    /// Removes unused images that match `should_prune`. Returns the removals and the bytes reclaimed.
     ///
     /// # Errors
-    /// When the disk refuses.
+    /// On I/O errors.
     pub async fn prune(
         self,
         should_prune: impl Fn(&Image) -> bool + Send,
@@ -223,7 +223,7 @@ impl Images<'_> {
         Ok((removed, reclaimed))
     }
 
-    /// Removes what earlier versions of the engine had built in.
+    /// Removes the built-in images of earlier engine versions.
     pub(crate) async fn remove_outdated_builtins(self) -> Result<(), Failure> {
         let guard = self.0.removal_lock.write().await;
         let outdated = self.0.actions.with_images(ImageStore::outdated_builtins).await?;
@@ -233,8 +233,8 @@ impl Images<'_> {
         Ok(())
     }
 
-    /// Removes those of them that no container needs. They were chosen behind the gate: before it, one may have got a name since.
-    /// Returns what is gone, and the bytes that it had.
+    /// Removes the candidates that no container uses. They must be selected under the lock, or one might have
+    /// been tagged since. Returns the removals and the bytes reclaimed.
     async fn remove_unused(
         self,
         guard: RwLockWriteGuard<'_, ()>,
@@ -262,19 +262,19 @@ impl Images<'_> {
         ))
     }
 
-    /// What builds keep, as `system df` shows it: the rows for its `BuildCache`.
+    /// The `BuildCache` rows of `system df`.
     ///
     /// # Errors
-    /// When the disk refuses.
+    /// On I/O errors.
     pub async fn build_cache(self) -> Result<Vec<DiskCache>, Failure> {
         let cached = self.0.actions.with_images(ImageStore::list_build_cache).await?;
         Ok(cached.into_iter().map(cache_row).collect())
     }
 
-    /// Writes all files of one as an archive, as a container would see them.
+    /// Writes an image's merged rootfs as a tar archive.
     ///
     /// # Errors
-    /// When there is no such image, or the disk or the writer refuses.
+    /// If there is no such image, or reading or writing fails.
     pub async fn write_files(
         self,
         reference: &str,
@@ -299,17 +299,17 @@ impl Images<'_> {
         writing.await?
     }
 
-    /// Forgets what builds keep. Returns what is gone, and the bytes that it had.
+    /// Prunes the build cache. Returns the removed entries and the bytes reclaimed.
     ///
     /// # Errors
-    /// When the disk refuses.
+    /// On I/O errors.
     pub async fn prune_build_cache(self) -> Result<(Vec<String>, u64), Failure> {
         let dropped = self.0.actions.with_images(ImageStore::prune_build_cache).await?;
         self.0.emit_pruned("builder", dropped.1);
         Ok(dropped)
     }
 
-    /// Erases the files of what was removed, while nobody waits for the gate.
+    /// Deletes the files of removed images. Called without the lock, so that it blocks no requests.
     async fn sweep(self) -> Result<(), Failure> {
         let swept = self.0.actions.with_images(|images| {
             images.empty_trash();
@@ -326,7 +326,7 @@ impl Images<'_> {
     }
 
     pub(crate) fn emit(self, action: &str, id: &str, name: &str) {
-        // As docker shows names: newer clients send them with their registry.
+        // Use the short name as Docker does; newer clients send fully qualified ones.
         let short = name.strip_prefix("docker.io/").unwrap_or(name);
         let short = short
             .strip_prefix("library/")
@@ -350,14 +350,14 @@ fn cache_row(cached: BuildCacheEntry) -> DiskCache {
         in_use: cached.in_use,
         shared: false,
         size: i64::try_from(cached.size).unwrap_or(i64::MAX),
-        // Nobody notes the first use.
+        // The creation time is not recorded.
         created_at: used.clone(),
         last_used_at: used,
         usage_count: 1,
     }
 }
 
-/// Removes images, and what they were made of after them; what others are made of stays.
+/// Removes images, children before parents. Images that still have children are kept.
 fn remove_all(
     images: &ImageStore,
     mut candidates: Vec<Image>,
@@ -370,7 +370,7 @@ fn remove_all(
             match images.remove(&image.id, FORCE_REMOVAL, |id| used.get(id).cloned()) {
                 Ok(gone) => removed.extend(gone.into_iter().map(|gone| (image.id.clone(), gone))),
                 Err(ImageError::HasChildren { .. }) => remaining.push(image),
-                // It went with another one.
+                // Already removed along with another image.
                 Err(ImageError::NotFound(_)) => {}
                 Err(error) => return Err(error),
             }
@@ -382,7 +382,7 @@ fn remove_all(
     }
 }
 
-/// A container for each image that is needed, one that runs if there is any.
+/// Maps each image in use to one of its containers, preferring a running one.
 fn users(containers: &[Arc<Container>]) -> BTreeMap<String, ImageUser> {
     let mut users = BTreeMap::new();
     for container in containers {

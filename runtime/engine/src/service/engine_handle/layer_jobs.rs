@@ -1,5 +1,4 @@
-//! Layers on their way from a registry: each is fetched and unpacked once, however many pulls want it, and as long as one of
-//! them does.
+//! Layer downloads. Each layer is fetched and unpacked once for all concurrent pulls, and cancelled when none needs it.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,31 +14,30 @@ use crate::host::actions::Actions;
 use crate::host::download::Download;
 use crate::model::error::Failure;
 
-/// Layers that are fetched at once.
 const MAX_CONCURRENT_DOWNLOADS: usize = 4;
 
-/// Layers that are unpacked at once, however many processors there are.
+/// Limit on concurrent unpacking, regardless of CPU count.
 const MAX_CONCURRENT_UNPACKS: usize = 8;
 
-/// Pieces between the network and the disk.
+/// Chunks buffered between the network and the disk.
 const MAX_BUFFERED_CHUNKS: usize = 16;
 
-/// How far a layer is.
+/// Progress of a layer pull.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LayerStage {
-    /// It waits for others.
+    /// Queued behind other downloads.
     Waiting,
-    /// So many bytes of so many are here.
+    /// Bytes downloaded and total bytes.
     Downloading(u64, u64),
-    /// All bytes are here, and become files.
+    /// Downloaded and being unpacked.
     Extracting(u64),
-    /// It is there.
+    /// Complete.
     Done,
-    /// It did not come.
+    /// Failed with this message.
     Failed(String),
 }
 
-/// A layer that somebody waits for.
+/// A layer download shared by the pulls that need it.
 #[derive(Debug)]
 pub(super) struct LayerJob {
     stage: watch::Receiver<LayerStage>,
@@ -47,7 +45,7 @@ pub(super) struct LayerJob {
 }
 
 impl Drop for LayerJob {
-    /// Nobody waits any more.
+    /// Cancels the download, since no pull needs it any more.
     fn drop(&mut self) {
         self.task.abort();
     }
@@ -59,7 +57,7 @@ impl LayerJob {
     }
 }
 
-/// All layers that are on their way.
+/// All layer downloads in progress.
 #[derive(Debug)]
 pub(super) struct LayerJobs {
     running: Mutex<BTreeMap<String, Weak<LayerJob>>>,
@@ -79,7 +77,7 @@ impl Default for LayerJobs {
 }
 
 impl LayerJobs {
-    /// Takes part in the job for a layer, which begins now if there is none.
+    /// Joins a layer's download, starting it if necessary.
     pub(super) fn join(
         self: &Arc<Self>,
         actions: &Actions,
@@ -119,7 +117,7 @@ impl LayerJobs {
     }
 }
 
-/// What it takes to get one layer.
+/// The task that downloads and unpacks one layer.
 struct LayerWork {
     actions: Actions,
     repository: Arc<Repository>,
@@ -136,14 +134,14 @@ impl LayerWork {
         if !self.discard_if_corrupt(&result).await? || !resumed {
             return result;
         }
-        // What an earlier try has left was damaged: from the beginning, then.
+        // The resumed partial download was corrupt, so start over.
         let result = self.attempt(&mut resumed).await;
         self.discard_if_corrupt(&result).await?;
         result
     }
 
-    /// Removes what was gathered if it is not what it should be, and says whether it was so. Where only the disk was full, the
-    /// next pull finds it.
+    /// Deletes the partial download if it failed verification, and returns whether it did. After other
+    /// errors, such as a full disk, it is kept for resuming.
     async fn discard_if_corrupt(&self, result: &Result<(), Failure>) -> Result<bool, Failure> {
         let is_corrupt = matches!(result, Err(Failure::Image(error)) if error.is_content_error());
         if !is_corrupt {
@@ -152,14 +150,14 @@ impl LayerWork {
         let digest = self.archive.digest.clone();
         let removed = self.actions.with_images(move |images| {
             let path = images.partial_download_path(&digest)?;
-            // It may have gone with a layer that is there.
+            // The file may already have been removed with a completed layer.
             drop(fs::remove_file(path));
             Ok(true)
         });
         removed.await
     }
 
-    /// `begun` says whether there was something of it.
+    /// One download attempt. Sets `resumed` if a partial file existed.
     async fn attempt(&self, resumed: &mut bool) -> Result<(), Failure> {
         let permit = self
             .jobs
@@ -212,8 +210,8 @@ impl LayerWork {
                 .with_images_low_priority(move |images| images.ingest_layer(&layer, reader, &path));
             taken.await
         };
-        // Whichever fails first is the reason; the other one ends with it. A download that breaks off ends the unpacking in the
-        // same moment, and what it has brought is still good: it is asked first.
+        // Report whichever fails first. A broken download also fails the unpacking, but its data is still
+        // valid, so poll the download first.
         tokio::pin!(fetching, unpacking);
         tokio::select! {
             biased;

@@ -1,4 +1,4 @@
-//! What is asked about networks.
+//! Network operations.
 
 use std::sync::Arc;
 
@@ -14,34 +14,34 @@ use crate::model::networks::{Network, NetworkSpec};
 pub struct Networks<'a>(pub(super) &'a EngineHandle);
 
 impl Networks<'_> {
-    /// All of them by name, with the running containers that are in them.
+    /// Lists all networks by name, with their running containers.
     ///
     /// # Errors
-    /// When the engine ends.
+    /// If the engine is shutting down.
     pub async fn list(self) -> Result<Vec<NetworkView>, Failure> {
         self.0.handle.networks().await
     }
 
-    /// One by its name, its id or the beginning of its id.
+    /// Finds a network by name, ID or ID prefix.
     ///
     /// # Errors
-    /// When it means none, or several.
+    /// If the reference is unknown or ambiguous.
     pub async fn find(self, reference: &str) -> Result<NetworkView, Failure> {
         self.0.handle.network(reference).await
     }
 
-    /// Makes one; returns its id.
+    /// Creates a network and returns its ID.
     ///
     /// # Errors
-    /// When its name or its addresses are somebody else's, or what is asked for cannot be.
+    /// If the name or subnet is taken, or the request is invalid.
     pub async fn create(self, request: NetworkCreate) -> Result<String, Failure> {
         self.create_as(None, request).await
     }
 
-    /// The same with the id that the network has had on another host, 64 hexadecimal digits.
+    /// Like `create`, with the network's ID from another host (64 hexadecimal digits).
     ///
     /// # Errors
-    /// Also when another one has that id.
+    /// As `create`, or if the ID is taken.
     pub async fn create_as(self, id: Option<String>, request: NetworkCreate) -> Result<String, Failure> {
         let shared = Arc::clone(&self.0.actions.shared);
         let taken = self
@@ -59,18 +59,18 @@ impl Networks<'_> {
         self.0.handle.create_network(spec).await
     }
 
-    /// Removes one.
+    /// Removes a network.
     ///
     /// # Errors
-    /// When somebody is in it.
+    /// If the network has active endpoints.
     pub async fn remove(self, reference: &str) -> Result<(), Failure> {
         self.0.handle.remove_network(reference).await
     }
 
-    /// Gives a container a place in one.
+    /// Connects a container to a network.
     ///
     /// # Errors
-    /// When it has one already, or there is none.
+    /// If it is already connected or no address is available.
     pub async fn connect(
         self,
         reference: &str,
@@ -80,28 +80,28 @@ impl Networks<'_> {
         self.0.handle.connect(reference, container, settings).await
     }
 
-    /// Takes the place of a container in one.
+    /// Disconnects a container from a network.
     ///
     /// # Errors
-    /// When it has none.
+    /// If it is not connected.
     pub async fn disconnect(self, reference: &str, container: &str, force: bool) -> Result<(), Failure> {
         self.0.handle.disconnect(reference, container, force).await
     }
 
-    /// Takes a link from a container.
+    /// Removes a link from a container.
     ///
     /// # Errors
-    /// When it has none of that name.
+    /// If the container has no link with that alias.
     pub async fn unlink(self, container: &str, alias: &str) -> Result<(), Failure> {
         self.0.handle.unlink(container, alias).await
     }
 
-    /// Removes those that no container is to be in and for which `goes` is true; returns their names.
+    /// Removes unused networks that match `should_prune`, and returns their names.
     ///
     /// # Errors
-    /// When the engine ends.
+    /// If the engine is shutting down.
     pub async fn prune(self, should_prune: impl Fn(&Network) -> bool + Send) -> Result<Vec<String>, Failure> {
-        // A container that does not run has a claim too.
+        // Stopped containers count as users too.
         let containers = self.0.handle.list().await?;
         let is_referenced = |network: &Network| {
             let mut attachments = containers.iter().flat_map(|container| &container.attachments);
@@ -117,7 +117,7 @@ impl Networks<'_> {
         });
         let mut deleted = Vec::new();
         for NetworkView { network, .. } in candidates {
-            // One that somebody uses by now is left alone.
+            // Skip networks that have come into use in the meantime.
             if self.remove(&network.id).await.is_ok() {
                 deleted.push(network.name);
             }

@@ -1,4 +1,4 @@
-//! Images from registries: the manifest says what is missing, the rest is fetched and unpacked at once.
+//! Pulls images, downloading and unpacking the missing layers concurrently.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,23 +13,23 @@ use super::layer_jobs::{LayerJob, LayerStage};
 use super::{Images, send_progress};
 use crate::model::error::Failure;
 
-/// The least time between two messages about the same layer.
+/// Minimum interval between progress events for a layer.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What is to be pulled.
+/// The parameters of a pull.
 #[derive(Debug, Clone, Default)]
 pub struct PullRequest {
     /// A name, with a tag, a digest or neither.
     pub reference: String,
     /// All tags of the repository.
     pub all_tags: bool,
-    /// `linux/amd64` and the like; this machine's, if it is said.
+    /// A platform such as `linux/amd64`; if set, it must be this host's.
     pub platform: String,
-    /// Who asks.
+    /// Registry credentials.
     pub credentials: Option<Credentials>,
 }
 
-/// What is told of a pull.
+/// A pull progress event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PullEvent {
     /// A tag or digest of a repository is being pulled.
@@ -39,25 +39,25 @@ pub enum PullEvent {
         /// The tag or digest.
         version: String,
     },
-    /// A layer was there.
+    /// The layer already exists locally.
     LayerExists(String),
-    /// A layer, by the digest of its archive, is as far.
+    /// Progress of a layer, identified by its blob digest.
     Layer(String, LayerStage),
     /// The digest of the manifest.
     Digest(String),
-    /// It is there, and whether it is another one than before.
+    /// The pull is complete.
     Done {
         /// The name.
         name: String,
-        /// It is.
+        /// The name now points to a different image than before.
         is_new: bool,
     },
 }
 
-/// Who hears of it; once nobody does, the pull ends.
+/// Dropping the receiver cancels the pull.
 type EventSender = mpsc::Sender<PullEvent>;
 
-/// The manifest of the image for this host's processor: that which was fetched, or one that it lists.
+/// The manifest for this host's architecture: `fetched` itself, or an entry of that index.
 async fn manifest_for_host(
     repository: &Repository,
     name: &Reference,
@@ -75,10 +75,10 @@ async fn manifest_for_host(
 }
 
 impl Images<'_> {
-    /// Gets images from their registry. What is there is not fetched again; an image is there as a whole or not at all.
+    /// Pulls images, skipping existing layers. An image becomes visible atomically.
     ///
     /// # Errors
-    /// In docker's words, when the registry has it not, not for this user, or breaks off again and again.
+    /// If the image is not found, access is denied or the download keeps failing; worded as in Docker.
     pub async fn pull(self, request: PullRequest, events: EventSender) -> Result<(), Failure> {
         let name = Reference::parse(&request.reference).map_err(berth_images::ImageError::from)?;
         check_platform(&request.platform)?;
@@ -108,7 +108,7 @@ impl Images<'_> {
         name: &Reference,
         events: &EventSender,
     ) -> Result<(), Failure> {
-        // Registries count what is fetched, not what is only described. One that does not describe it is asked for it.
+        // Try HEAD first, since registries rate-limit only manifest GETs. Fall back to GET if it gives no digest.
         let described = match repository.describe(name.version()).await {
             Err(error @ RegistryError::Unreachable { .. }) => return Err(pull_error(name, &error)),
             described => described.ok().flatten(),
@@ -120,7 +120,7 @@ impl Images<'_> {
         if let Some(described) = described {
             let by_digest = name.with_digest(&described.digest);
             let text = by_digest.to_string();
-            // One that has lost a layer gets it again.
+            // An image with a missing layer is pulled again.
             let complete = self
                 .0
                 .actions
@@ -174,7 +174,7 @@ impl Images<'_> {
             .await
     }
 
-    /// The image was there: only its name may be new.
+    /// Finishes a pull whose image already exists, updating only the tag.
     async fn tag_existing(
         self,
         name: &Reference,
@@ -217,7 +217,7 @@ impl Images<'_> {
         send_progress(events, done).await
     }
 
-    /// Looks at the configuration: from now on the layers that are there stay.
+    /// Fetches the image configuration and pins the layers that already exist.
     async fn prepare_incoming(
         self,
         repository: &Repository,
@@ -228,7 +228,7 @@ impl Images<'_> {
             berth_images::ImageError::InvalidImage(format!("its manifest cannot be read ({error})"))
         })?;
         if parsed.config.digest.is_empty() {
-            let reason = "its manifest names no configuration, as those of the first kind do not";
+            let reason = "its manifest names no configuration (schema 1 manifests are not supported)";
             return Err(berth_images::ImageError::InvalidImage(reason.to_owned()).into());
         }
         let config = repository
@@ -269,7 +269,7 @@ impl Images<'_> {
                 send_progress(events, PullEvent::LayerExists(archive.digest)).await?;
             }
         }
-        // The longest first: it would be the last one to wait for.
+        // Start the largest layer first, since it takes longest.
         missing.sort_by_key(|(_, archive)| std::cmp::Reverse(archive.size));
         for (layer, archive) in &missing {
             let job = self.0.layers.join(&self.0.actions, repository, layer, archive);
@@ -280,7 +280,7 @@ impl Images<'_> {
     }
 }
 
-/// Tells how far a layer is until it is there.
+/// Forwards a layer's progress until it is complete.
 async fn follow(digest: &str, job: &LayerJob, events: &EventSender) -> Result<(), Failure> {
     let mut stage = job.stage();
     loop {
@@ -299,7 +299,7 @@ async fn follow(digest: &str, job: &LayerJob, events: &EventSender) -> Result<()
             return Ok(());
         }
         tokio::time::sleep(PROGRESS_INTERVAL).await;
-        // A job that is gone without an end was that of an engine that ends.
+        // A job disappears without a result only at engine shutdown.
         stage.changed().await.map_err(|_| Failure::Stopping)?;
     }
 }
@@ -318,7 +318,7 @@ fn check_platform(platform: &str) -> Result<(), Failure> {
     })
 }
 
-/// A refusal in docker's words, by which clients know it.
+/// Converts a registry error to Docker's wording, which clients match on.
 pub(super) fn pull_error(name: &Reference, error: &RegistryError) -> Failure {
     let kind = error.kind();
     let message = match kind {
@@ -331,11 +331,11 @@ pub(super) fn pull_error(name: &Reference, error: &RegistryError) -> Failure {
             name.familiar_name()
         ),
         RegistryErrorKind::RateLimited => {
-            format!("{error} (who is logged in may pull more: berth login, or docker login)")
+            format!("{error} (log in for a higher pull limit: berth login, or docker login)")
         }
         RegistryErrorKind::Temporary | RegistryErrorKind::Other => error.to_string(),
     };
-    // Whoever may not see it cannot tell whether it is there.
+    // A denied user cannot know whether the image exists, so report it as not found.
     let kind = if kind == RegistryErrorKind::Denied {
         RegistryErrorKind::NotFound
     } else {

@@ -1,4 +1,4 @@
-//! Images to registries, and to archives for others.
+//! Image push, login, search, save and load.
 
 use std::io::Read;
 use std::path::PathBuf;
@@ -15,42 +15,41 @@ use tokio::sync::mpsc;
 use super::{Images, send_progress};
 use crate::model::error::Failure;
 
-/// Layers that are sent at once.
 const MAX_CONCURRENT_UPLOADS: usize = 3;
 
-/// Repositories that are asked for a layer, one after the other, before it is sent.
+/// Repositories tried for a cross-repository blob mount before a layer is uploaded.
 const MAX_MOUNT_SOURCES: usize = 3;
 
-/// Read from the disk at once.
+/// Bytes per disk read.
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// What is to be pushed.
+/// The parameters of a push.
 #[derive(Debug, Clone, Default)]
 pub struct PushRequest {
     /// A repository, with or without a tag.
     pub reference: String,
-    /// All tags that images here have in it.
+    /// Push all local tags of the repository.
     pub all_tags: bool,
-    /// Who asks.
+    /// Registry credentials.
     pub credentials: Option<Credentials>,
 }
 
-/// What is told of a push.
+/// A push progress event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PushEvent {
-    /// It goes to this repository.
+    /// The push to this repository has started.
     Started(String),
-    /// A layer, by the digest of its archive, is next.
+    /// A layer is queued, identified by its blob digest.
     Preparing(String),
-    /// So many bytes of so many of it were sent.
+    /// A layer's bytes sent and total bytes.
     Pushing(String, u64, u64),
-    /// The registry has it; how that came.
+    /// The registry has the layer: uploaded, mounted or already present.
     Pushed(String, UploadOutcome),
-    /// A tag means the image there now.
+    /// The tag now points to the image in the registry.
     Done {
         /// The tag.
         tag: String,
-        /// What names the manifest.
+        /// The manifest's descriptor.
         manifest: Descriptor,
     },
 }
@@ -58,19 +57,19 @@ pub enum PushEvent {
 type EventSender = mpsc::Sender<PushEvent>;
 
 impl Images<'_> {
-    /// Whether a registry knows a user; it may give a token to use instead of the password.
+    /// Verifies credentials with a registry, which may return an identity token to use instead of the password.
     ///
     /// # Errors
-    /// When it does not, or cannot be asked.
+    /// If the credentials are rejected or the registry is unreachable.
     pub async fn login(self, credentials: Credentials) -> Result<Option<String>, Failure> {
         let token = self.0.registries().login(credentials).await;
         Ok(token?)
     }
 
-    /// Repositories that a registry finds for a term, which begins with the registry unless it is Docker Hub.
+    /// Searches a registry's repositories. The term is prefixed with the registry unless that is Docker Hub.
     ///
     /// # Errors
-    /// In docker's words, when it has no search or cannot be asked.
+    /// If the registry has no search or is unreachable; worded as in Docker.
     pub async fn search(
         self,
         term: &str,
@@ -81,10 +80,10 @@ impl Images<'_> {
         Ok(found?)
     }
 
-    /// Sends images to their registry. What it has is not sent again.
+    /// Pushes images, skipping blobs that the registry already has.
     ///
     /// # Errors
-    /// When there is no such image, or the registry does not take it.
+    /// If there is no such image or the registry rejects it.
     pub async fn push(self, request: PushRequest, events: EventSender) -> Result<(), Failure> {
         let name = Reference::parse_tag_target(&request.reference).map_err(berth_images::ImageError::from)?;
         let registries = self.0.registries();
@@ -168,10 +167,10 @@ impl Images<'_> {
         remembered.await
     }
 
-    /// Gets images ready to be saved as an archive.
+    /// Prepares images for `save`.
     ///
     /// # Errors
-    /// When one of them is not there, or the disk refuses.
+    /// If an image does not exist, or on I/O errors.
     pub async fn prepare_save(self, references: Vec<String>) -> Result<PreparedSave, Failure> {
         self.0
             .actions
@@ -179,10 +178,10 @@ impl Images<'_> {
             .await
     }
 
-    /// Makes images of an archive of images; `tell` hears of every layer, by its digest and its length.
+    /// Loads images from an archive, calling `on_layer` with each layer's digest and size.
     ///
     /// # Errors
-    /// When the archive holds none, or the disk refuses.
+    /// If the archive contains no image, or on I/O errors.
     pub async fn load(
         self,
         archive: impl Read + Send + 'static,
@@ -199,7 +198,8 @@ impl Images<'_> {
     }
 }
 
-/// Where else in its registry the layers of an image are: where it has been before, then where it may have been.
+/// Other repositories of the same registry that may have the image's layers: those in its digests first, then
+/// those in its tags.
 fn other_repositories(image: &Image, name: &Reference) -> Vec<String> {
     let mut found: Vec<String> = Vec::new();
     for other in image.digests.iter().chain(&image.names) {
@@ -229,7 +229,7 @@ async fn send(
     send_progress(events, PushEvent::Pushed(blob.digest.clone(), uploaded?)).await
 }
 
-/// The bytes of an archive, and word of how many were taken.
+/// Streams a blob in chunks, reporting progress.
 fn chunks(
     path: PathBuf,
     blob: &Descriptor,
@@ -247,7 +247,7 @@ fn chunks(
                     return Ok(());
                 }
                 sent += count as u64;
-                // Who is slow to hear it hears the next one.
+                // Progress events may be dropped if the receiver is slow.
                 drop(events.try_send(PushEvent::Pushing(digest.to_string(), sent, size)));
             }
         });

@@ -1,4 +1,4 @@
-//! What is asked about volumes.
+//! Volume operations.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -9,7 +9,7 @@ use crate::host::random::new_id;
 use crate::host::volumes::{self, RemovedVolume, Volume, check_options};
 use crate::model::error::Failure;
 
-/// The one driver.
+/// The only supported driver.
 const DRIVER: &str = "local";
 
 /// The volumes of an engine.
@@ -17,31 +17,31 @@ const DRIVER: &str = "local";
 pub struct Volumes<'a>(pub(super) &'a EngineHandle);
 
 impl Volumes<'_> {
-    /// All of them, by name.
+    /// Lists all volumes, sorted by name.
     #[must_use]
     pub fn list(self) -> Vec<Volume> {
         self.0.actions.shared.volumes.list()
     }
 
-    /// One by its name.
+    /// Finds a volume by name.
     ///
     /// # Errors
-    /// When there is none.
+    /// If there is no such volume.
     pub fn find(self, name: &str) -> Result<Volume, Failure> {
         let found = self.0.actions.shared.volumes.get(name);
         found.ok_or_else(|| Failure::NoSuchVolume(name.to_owned()))
     }
 
-    /// Where its files are.
+    /// A volume's data directory.
     #[must_use]
     pub fn data(self, name: &str) -> PathBuf {
         self.0.actions.shared.volumes.data(name)
     }
 
-    /// Makes one, unless there is one of that name. Without a name it is anonymous.
+    /// Creates a volume unless it exists. An empty name creates an anonymous volume.
     ///
     /// # Errors
-    /// When the name or an option is none, or the disk refuses.
+    /// If the name or an option is invalid, or on I/O errors.
     pub async fn create(
         self,
         name: &str,
@@ -64,12 +64,12 @@ impl Volumes<'_> {
         Ok(volume)
     }
 
-    /// Removes one with its files.
+    /// Removes a volume and its files.
     ///
     /// # Errors
-    /// When there is none, or a container has it.
+    /// If there is no such volume or a container uses it.
     pub async fn remove(self, name: &str) -> Result<(), Failure> {
-        // No container is made meanwhile that would have it.
+        // Block the creation of containers that might use the volume.
         let guard = self.0.removal_lock.write().await;
         if let Some(users) = self.used().await?.remove(name) {
             return Err(Failure::VolumeInUse {
@@ -86,15 +86,15 @@ impl Volumes<'_> {
         Ok(())
     }
 
-    /// Removes those that no container has and for which `goes` is true. Returns their names, and the bytes that they had.
+    /// Removes unused volumes that match `should_prune`. Returns their names and the bytes reclaimed.
     ///
     /// # Errors
-    /// When the engine ends.
+    /// If the engine is shutting down.
     pub async fn prune(
         self,
         should_prune: impl Fn(&Volume) -> bool + Send,
     ) -> Result<(Vec<String>, u64), Failure> {
-        // Their files go when nobody waits for them any more.
+        // Only rename under the lock; the files are deleted after it is released.
         let guard = self.0.removal_lock.write().await;
         let used = self.used().await?;
         let mut candidates = self.list();
@@ -114,10 +114,10 @@ impl Volumes<'_> {
         Ok((names, reclaimed))
     }
 
-    /// The containers that have each.
+    /// Maps each volume in use to its containers.
     ///
     /// # Errors
-    /// When the engine ends.
+    /// If the engine is shutting down.
     pub async fn used(self) -> Result<BTreeMap<String, BTreeSet<String>>, Failure> {
         let mut used: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         for container in self.0.handle.list().await? {
@@ -129,10 +129,10 @@ impl Volumes<'_> {
         Ok(used)
     }
 
-    /// All of them, with the bytes of their files.
+    /// Lists all volumes with their sizes in bytes.
     ///
     /// # Errors
-    /// When the engine ends.
+    /// If the engine is shutting down.
     pub async fn sizes(self) -> Result<Vec<(Volume, u64)>, Failure> {
         self.blocking(|volumes| {
             let sized = |volume: Volume| {

@@ -1,4 +1,4 @@
-//! Waiting for the end of a container.
+//! Waits for a container to exit.
 
 use tokio::sync::watch;
 
@@ -6,20 +6,20 @@ use super::Containers;
 use crate::model::container::RunState;
 use crate::model::error::Failure;
 
-/// What is waited for.
+/// The condition to wait for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Condition {
-    /// It does not run.
+    /// The container is not running.
     NotRunning,
-    /// It does not run, or does so anew.
+    /// The current run is over, even if the container has restarted.
     RunOver,
-    /// A run ends from now on.
+    /// The container's next exit.
     NextExit,
-    /// It is gone.
+    /// The container has been removed.
     Removed,
 }
 
-/// Somebody who waits for a container since it was asked for.
+/// A registered wait on a container.
 #[derive(Debug)]
 pub struct ExitWaiter {
     condition: Condition,
@@ -28,7 +28,7 @@ pub struct ExitWaiter {
 }
 
 impl Containers<'_> {
-    /// Begins to wait: what happens from now on counts.
+    /// Registers a wait, which observes all exits from now on.
     ///
     /// # Errors
     /// When there is no such container.
@@ -47,7 +47,7 @@ impl ExitWaiter {
         }
     }
 
-    /// The exit code when it is so; none when the engine ends before.
+    /// Returns the exit code once the condition holds; `None` if the engine stops first.
     pub async fn finished(mut self) -> Option<i64> {
         loop {
             let state = self.run.borrow_and_update().clone();

@@ -1,4 +1,4 @@
-//! A start of old brings the host's part of the configuration with it.
+//! Supports old API versions, which send the `HostConfig` with the start request.
 
 use berth_plan::MountSource;
 use berth_plan::Spec;
@@ -10,8 +10,8 @@ use crate::model::error::Failure;
 use crate::model::lifecycle::Phase;
 
 impl EventLoop {
-    /// Resolves a container that does not run anew, from its own configuration and a host's part that a client sent with
-    /// the start. Its networks are as they were unless `moves`. One that runs is left as it is.
+    /// Re-resolves a stopped container with the `HostConfig` from a start request. Networks change only with
+    /// `sets_networks`. Does nothing for a running container.
     pub(super) fn configure(
         &mut self,
         reference: &str,
@@ -25,12 +25,12 @@ impl EventLoop {
         }
         let old = std::sync::Arc::clone(&entry.container);
         let mut given = self.references(request)?;
-        // Its own level is free for itself.
+        // The container may reuse its own SELinux level.
         let own = old.spec.labels.as_ref();
         if let Some(level) = own.and_then(|labels| berth_plan::level_of(&labels.mount)) {
             given.levels.remove(&level);
         }
-        // The image has been taken into the configuration when the container was made.
+        // The image's configuration was already merged at create time.
         let image = ImageConfig::default();
         let mut resolved = self.actions.resolve(request, &image, &id, &old.name, &given)?;
         self.pin_modes_to_ids(&given, &mut resolved.host_config);
@@ -52,7 +52,7 @@ impl EventLoop {
     }
 }
 
-/// A volume without a name of its own stays the one that it was.
+/// Carries anonymous volumes over to the new spec.
 fn keep_volumes(old: &Spec, new: &mut Spec) {
     for mount in &mut new.mounts {
         let before = old.mounts.iter().find(|old| old.target == mount.target);

@@ -1,4 +1,4 @@
-//! Containers come to be, get other names, and are found.
+//! Creates, renames and looks up containers.
 
 use std::sync::Arc;
 
@@ -58,7 +58,7 @@ impl EventLoop {
             links,
         };
         for invalid in container.service_checks().1 {
-            tracing::warn!(container = name, error = %invalid, "a check of the container's service is left out");
+            tracing::warn!(container = name, error = %invalid, "ignoring an invalid service check");
         }
         for warning in &resolved.warnings {
             tracing::warn!(container = name, "{warning}");
@@ -67,7 +67,7 @@ impl EventLoop {
             self.free_id(&id)?;
         }
         self.records.try_save(&container)?;
-        // After its record: a volume without a name that no record tells of would stay for ever.
+        // Create volumes after the record, or a crash would leak the anonymous ones.
         if let Err(failure) = self.create_volumes(&container.spec) {
             self.drop_anonymous(&container);
             let saved = self.records.remove(&id);
@@ -84,8 +84,8 @@ impl EventLoop {
         })
     }
 
-    /// A container that a cluster moves away and back keeps its id. The next engine would take the files of its earlier life for
-    /// an unfinished removal.
+    /// A container that is moved away and back keeps its ID. Rename its old directory, which the next engine
+    /// would mistake for an unfinished removal.
     fn free_id(&self, id: &str) -> Result<(), Failure> {
         let renamed = self.actions.shared.directories.free_id(id)?;
         if let Some(name) = renamed {
@@ -94,7 +94,7 @@ impl EventLoop {
         Ok(())
     }
 
-    /// Timers of an earlier life with the same id may be pending, so their numbers are not used again.
+    /// Timers of an earlier container with the same ID may be pending, so use fresh generation numbers.
     fn new_entry(&self, container: Container) -> Entry {
         let (mut entry, first) = (Entry::new(container), self.last_ticket << 32);
         entry.lifecycle.number_from(first);
@@ -102,7 +102,7 @@ impl EventLoop {
         entry
     }
 
-    /// Checks a wished name and takes off its slash.
+    /// Checks that a name is valid and unused, and strips its leading slash.
     fn validate_name(&self, name: &str) -> Result<String, Failure> {
         let name = name.strip_prefix('/').unwrap_or(name);
         if !is_valid(name) {

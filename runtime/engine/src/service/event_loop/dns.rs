@@ -1,4 +1,4 @@
-//! Which names containers may know, and where they reach each other.
+//! Keeps the resolvers' name table in sync with the containers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -11,28 +11,28 @@ use crate::model::lifecycle::Phase;
 use crate::model::names::{Names, SHORT_ID_LEN};
 use crate::model::networks::{Network, Networks};
 
-/// What the resolvers were told. Only changes reach them: a table made anew would cost each start of a thousand containers more
-/// than its own work.
+/// The state published to the resolvers. Updates are incremental: with a thousand containers, rebuilding the
+/// table would cost more than a start itself.
 #[derive(Debug, Default)]
 pub(crate) struct DnsState {
-    /// A container may ask.
+    /// Embedded DNS is in use.
     is_enabled: bool,
-    /// The state of the networks that it was made from.
+    /// The networks' change counter at the last update.
     networks: u64,
-    /// By the ids of containers.
+    /// Keyed by container ID.
     published: BTreeMap<String, PublishedNames>,
-    /// Containers with links: what their targets do counts for them, too.
+    /// Containers with links, which must be rechecked because their targets may change.
     linked: BTreeSet<String>,
 }
 
-/// The entry of a container, and what it was made from: as long as the pointer leads there, nothing in the container has changed.
+/// A container's table entry and its source record. If the pointer is the same, the container has not changed.
 #[derive(Debug)]
 struct PublishedNames {
     source: Weak<Container>,
     entry: Entry,
 }
 
-/// What names are made from.
+/// The inputs from which DNS entries are built.
 #[derive(Debug, Clone, Copy)]
 struct Sources<'a> {
     containers: &'a Entries,
@@ -40,7 +40,7 @@ struct Sources<'a> {
     names: &'a Names,
 }
 
-/// What has to change in the resolvers' table.
+/// Pending changes to the name table.
 #[derive(Debug, Default)]
 struct Changes {
     networks: bool,
@@ -49,10 +49,10 @@ struct Changes {
 }
 
 impl EventLoop {
-    /// Has all resolvers answer by what is true now.
+    /// Brings the resolvers' name table up to date.
     pub(super) fn publish_names(&mut self) {
         let shared = &self.actions.shared;
-        // Where there is nobody to ask, starts are not to pay for it.
+        // Skip the work if no container uses embedded DNS.
         let is_enabled = self.networks.has_user_defined() || shared.resolvers.has_service_names();
         let dirty = self.containers.take_for_names();
         let sources = Sources {
@@ -75,7 +75,8 @@ impl EventLoop {
 }
 
 impl DnsState {
-    /// Takes note of the present state; `touched` has the containers that may have changed or gone since the last call.
+    /// Computes the table changes; `dirty` lists the containers that may have changed or been removed since
+    /// the last call.
     fn update(&mut self, sources: Sources<'_>, mut dirty: BTreeSet<String>, is_enabled: bool) -> Changes {
         let mut changes = Changes {
             networks: self.is_enabled != is_enabled || self.networks != sources.networks.changes(),
@@ -127,14 +128,14 @@ impl DnsState {
 }
 
 impl PublishedNames {
-    /// Links lead to others, which may have changed.
+    /// Never true with links, since their targets may have changed.
     fn is_current(&self, container: &Arc<Container>) -> bool {
         std::ptr::eq(self.source.as_ptr(), Arc::as_ptr(container)) && !has_links(container)
     }
 }
 
 impl Sources<'_> {
-    /// What a container that is at `place` adds to the table.
+    /// Builds a container's name table entry.
     fn dns_names(&self, container: &Container, network_state: &NetworkState) -> Entry {
         let mut view = DnsView::default();
         let mut named = Vec::new();
@@ -171,7 +172,7 @@ impl Sources<'_> {
                 .filter(|address| address.network == network)
                 .flat_map(Address::all)
                 .collect();
-            // A container that has come since goes before the service.
+            // A local container created since takes precedence over the remote service.
             if target_ips.is_empty() {
                 let service = link.service.iter();
                 target_ips.extend(service.map(|service| IpAddr::V4(service.address)));
@@ -199,7 +200,7 @@ fn has_links(container: &Container) -> bool {
         .any(|attachment| !attachment.links.is_empty())
 }
 
-/// Whether others may find it where it is.
+/// Whether a container should be resolvable.
 fn is_resolvable(entry: &super::Entry) -> bool {
     match entry.lifecycle.phase() {
         Phase::Starting => true,
@@ -208,7 +209,7 @@ fn is_resolvable(entry: &super::Entry) -> bool {
     }
 }
 
-/// What a container is called in a network of users.
+/// A container's DNS names on a user-defined network.
 fn names(container: &Container, network: &str) -> BTreeSet<String> {
     let short = container.id.chars().take(SHORT_ID_LEN).collect();
     let own = [container.name.clone(), short, container.spec.hostname.clone()];

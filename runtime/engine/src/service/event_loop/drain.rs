@@ -1,4 +1,4 @@
-//! Before a stop: the container is taken out of the registrations, and its connections have time to end.
+//! Deregisters a container and drains its connections before a stop.
 
 use std::sync::Arc;
 
@@ -8,8 +8,8 @@ use crate::model::registration::Registration;
 use crate::model::{clock, drain};
 
 impl EventLoop {
-    /// Has a stop wait for that, if there is anything to wait for. A restart keeps its place in the registrations, unless
-    /// connections are to have time: new ones would be cut off then.
+    /// Wraps a stop or restart in `Drain` if needed. A restart stays registered unless a drain time is set,
+    /// in which case new connections would be cut off.
     pub(super) fn with_drain(&self, id: &str, request: Input) -> Input {
         let stops = matches!(request, Input::Stop { .. });
         if !stops && !matches!(request, Input::Restart { .. }) {

@@ -1,4 +1,4 @@
-//! Puts the places of a container together for its start, and has its ports on record.
+//! Assembles a container's network state for a start, and persists its published ports.
 
 use std::sync::mpsc::SyncSender;
 
@@ -34,7 +34,7 @@ impl EventLoop {
         })
     }
 
-    /// Has it on record that ports lead to a place, before they do.
+    /// Persists an endpoint's ports before they are published.
     pub(super) fn ports_chosen(
         &mut self,
         id: &str,
@@ -51,7 +51,7 @@ impl EventLoop {
             is_primary = runs && container.add_ports(endpoint_id, ports);
         });
         self.publish_registrations();
-        // Nobody waits any more when the engine ends.
+        // The receiver is gone if the engine is shutting down.
         drop(recorded.send(match saved {
             Ok(()) if is_primary => Ok(()),
             Ok(()) => Err(NetworkFailure::Busy.into()),

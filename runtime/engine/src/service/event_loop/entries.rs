@@ -1,19 +1,19 @@
-//! All containers in memory. It notes which of them somebody may have changed: with a thousand others, a look at all of them after
-//! each input would cost a start more than its own work.
+//! The in-memory container table, with dirty tracking: scanning a thousand containers after each input would
+//! cost more than a start itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 
 use super::Entry;
 
-/// Read as a map by ids.
+/// Dereferences to a map keyed by container ID.
 #[derive(Debug, Default)]
 pub(crate) struct Entries {
     all: BTreeMap<String, Entry>,
     dirty: DirtyIds,
 }
 
-/// The ids of entries that were lent out for changes, for each who follows them.
+/// IDs of mutably borrowed entries, with one set per consumer.
 #[derive(Debug, Default)]
 struct DirtyIds {
     names: BTreeSet<String>,
@@ -50,14 +50,14 @@ impl Deref for Entries {
 }
 
 impl Entries {
-    /// An entry to change.
+    /// Borrows an entry mutably and marks it dirty.
     pub(crate) fn get_mut(&mut self, id: &str) -> Option<&mut Entry> {
         let entry = self.all.get_mut(id)?;
         self.dirty.mark(id);
         Some(entry)
     }
 
-    /// An entry for a change of what was published of it, which changes nothing about the container.
+    /// Borrows an entry without marking it dirty, to record what was published.
     pub(super) fn get_mut_untracked(&mut self, id: &str) -> Option<&mut Entry> {
         self.all.get_mut(id)
     }
@@ -72,12 +72,12 @@ impl Entries {
         self.all.remove(id)
     }
 
-    /// Those that may have changed since the resolvers were told last.
+    /// Takes the IDs that are dirty since the last DNS update.
     pub(super) fn take_for_names(&mut self) -> BTreeSet<String> {
         std::mem::take(&mut self.dirty.names)
     }
 
-    /// Those that may have changed since the announcer was told last.
+    /// Takes the IDs that are dirty since the last registration update.
     pub(super) fn take_for_registrations(&mut self) -> BTreeSet<String> {
         std::mem::take(&mut self.dirty.registrations)
     }

@@ -1,4 +1,4 @@
-//! Further processes in containers.
+//! Exec commands and events.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::model::lifecycle::Phase;
 
 impl EventLoop {
     pub(super) fn exec_command(&mut self, command: ExecCommand) {
-        // A client that went away needs no answer.
+        // Send errors are ignored: the client may have disconnected.
         match command {
             ExecCommand::Create {
                 reference,
@@ -32,7 +32,7 @@ impl EventLoop {
         }
         let container = self.running_container(&self.id_of(reference)?)?;
         let id = new_id();
-        // What cannot be is refused now, not when it is started.
+        // Validate at create time instead of at start.
         berth_plan::resolve_exec(&config, &ExecStart::default(), &id, &container.spec)?;
         let exec = Exec {
             id: id.clone(),
@@ -98,7 +98,7 @@ impl EventLoop {
         Ok(Arc::clone(&entry.container))
     }
 
-    /// The launch of an exec is over: its number, or the exit code that stands for its failure.
+    /// Records an exec's launch result: its PID, or an exit code on failure.
     pub(super) fn exec_launched(&mut self, id: &str, result: Result<i64, i64>) {
         match result {
             Ok(pid) => self.execs.started(id, pid),
@@ -106,7 +106,7 @@ impl EventLoop {
         }
     }
 
-    /// The keeper reports an end that is no container's.
+    /// Handles an exit report whose ID is not a container's.
     pub(super) fn exec_exited(&mut self, id: &str, exit_code: i64) {
         self.actions.forget(id);
         let Some(exec) = self.execs.record_exit(id, exit_code) else {

@@ -1,4 +1,4 @@
-//! Probes of running containers: when they are due, and what comes of them.
+//! Schedules health probes and applies their results.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::model::lifecycle::Phase;
 use crate::model::{clock, damping};
 
 impl EventLoop {
-    /// The next probe of a container that runs, if it has a check.
+    /// Schedules a running container's next probe, if it has a health check.
     pub(super) fn arm_probe(&mut self, id: &str) {
         let Some(entry) = self.containers.get_mut(id) else {
             return;
@@ -29,7 +29,7 @@ impl EventLoop {
         self.actions.arm_probe(id, entry.probe_generation, delay);
     }
 
-    /// Those that were running before this engine.
+    /// Schedules probes for adopted containers.
     pub(super) fn arm_probes(&mut self) {
         let runs = |id: &&String| self.containers[*id].lifecycle.phase() == Phase::Running;
         let running: Vec<String> = self.containers.keys().filter(runs).cloned().collect();
@@ -38,7 +38,7 @@ impl EventLoop {
         }
     }
 
-    /// A run has ended: late results are nobody's.
+    /// Stops health checking on exit and invalidates probes in flight.
     pub(super) fn stop_health_checks(&mut self, id: &str) {
         if let Some(entry) = self.containers.get_mut(id) {
             entry.probe_generation += 1;
@@ -155,7 +155,7 @@ impl EventLoop {
         self.arm_probe(id);
     }
 
-    /// Its health is another one; once too often, and it stays out for a while.
+    /// Records a health change and starts a hold-down if the container is flapping.
     fn damp(&mut self, id: &str) {
         let entry = self.containers.get_mut(id);
         let Some(hold_down) = entry.and_then(|entry| entry.damping.changed(Instant::now())) else {
@@ -167,14 +167,19 @@ impl EventLoop {
     }
 
     fn suppress_registration(&mut self, id: &str, reason: String) {
-        tracing::warn!(container = id, reason, "not found for a while");
+        tracing::warn!(
+            container = id,
+            reason,
+            "temporarily removed from service discovery"
+        );
         let since = clock::now();
         self.update_in_memory(id, |container| {
             container.run.damped = Some(Damped { reason, since });
         });
     }
 
-    /// It ends by itself and is started again; once too often, and it stays out until a run lasts.
+    /// Records an exit followed by a policy restart. A crash-looping container is suppressed until a run
+    /// lasts long enough.
     pub(super) fn damp_exits(&mut self, id: &str) {
         let entry = self.containers.get_mut(id);
         if let Some(hold_down) = entry.and_then(|entry| entry.exit_damping.changed(Instant::now())) {
@@ -182,7 +187,7 @@ impl EventLoop {
         }
     }
 
-    /// A run begins: the time that it has to last counts from now.
+    /// Restarts the minimum uptime timer for a new run.
     pub(super) fn restart_uptime_timer(&mut self, id: &str) {
         let entry = self.containers.get_mut(id);
         if let Some(hold_down) = entry.and_then(|entry| entry.exit_damping.restart_timer(Instant::now())) {

@@ -17,18 +17,18 @@ use crate::model::names::Names;
 use crate::model::network_failure::NetworkFailure;
 use crate::model::services::LinkedService;
 
-/// What a container gets to know by its links.
+/// The hosts entries, variables and service ports that a container's links produce.
 #[derive(Debug, Default)]
 pub(super) struct ResolvedLinks {
-    /// Lines of its hosts file.
+    /// Entries for `/etc/hosts`.
     pub(super) hosts: Vec<LinkedHost>,
     pub(super) variables: Vec<String>,
-    /// What leads to services elsewhere.
+    /// Ports proxied to remote services.
     pub(super) services: Vec<ServicePort>,
 }
 
 impl Container {
-    /// Adds the variables that tell of its links to those of a process, which go before.
+    /// Adds the link variables to a process's environment, without overriding existing ones.
     pub(super) fn add_link_variables(&self, env: &mut Vec<String>) {
         let name = |variable: &str| variable.split('=').next().unwrap_or_default().to_owned();
         let given = self
@@ -44,7 +44,7 @@ impl Container {
     }
 }
 
-/// What links can lead to: the containers of this engine, and services elsewhere. It only reads them.
+/// A read-only view of possible link targets: local containers and remote services.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct LinkTargets<'a> {
     containers: &'a Entries,
@@ -65,7 +65,7 @@ impl LinkTargets<'_> {
         Some(documents.collect()).filter(|documents: &Vec<String>| !documents.is_empty())
     }
 
-    /// Understands a link: to a container that is here, or else to a service that runs elsewhere.
+    /// Resolves a link to a local container or, failing that, a remote service.
     pub(super) fn link(
         &self,
         text: &str,
@@ -90,7 +90,7 @@ impl LinkTargets<'_> {
         }
     }
 
-    /// Has a link lead to a service if it leads to no container here. `services` are those of the container's other links.
+    /// Points a link at a service if no local container matches. `services` has those of the container's other links.
     pub(super) fn add_service(
         &self,
         link: &mut TargetAlias,
@@ -110,10 +110,10 @@ impl LinkTargets<'_> {
         Ok(())
     }
 
-    /// What a container gets to know by its links; those it is linked to must run.
+    /// Resolves a container's links; linked containers must be running.
     pub(super) fn linked(&self, container: &Container) -> Result<ResolvedLinks, LaunchFailure> {
         let mut linked = ResolvedLinks::default();
-        // In a network of users a link is a name, which the resolver knows.
+        // On a user-defined network a link is only a DNS alias.
         let named = container
             .attachments
             .iter()
@@ -174,7 +174,7 @@ impl EventLoop {
         }
     }
 
-    /// The containers that are linked to this one get its new address.
+    /// Updates the hosts files of containers linked to this one with its new address.
     pub(super) fn refresh_links(&mut self, id: &str) {
         let linked: Vec<String> = self
             .containers
@@ -185,7 +185,7 @@ impl EventLoop {
             .collect();
         for other in linked {
             let container = Arc::clone(&self.containers[&other].container);
-            // One of several may be down just now: its line stays as it is then.
+            // If another link target is down, leave the hosts file unchanged.
             let Ok(ResolvedLinks { hosts, .. }) = self.link_targets().linked(&container) else {
                 continue;
             };
@@ -219,7 +219,7 @@ impl EventLoop {
     }
 }
 
-/// Where a linked container is; it must run.
+/// The address of a linked container, which must be running.
 fn address_of(
     target: &Container,
     container: &Container,

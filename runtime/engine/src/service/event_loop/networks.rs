@@ -1,4 +1,4 @@
-//! Networks come and go; containers have places in them, also while they run.
+//! Creates and removes networks, and connects and disconnects containers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,15 +18,14 @@ use crate::model::networks::{
     Network, NetworkPhase, NetworkSpec, attachments, find_pseudo_network, resolve_network,
 };
 
-/// Interfaces of one container; more are refused.
 const MAX_NETWORKS_PER_CONTAINER: usize = 64;
 
-/// How often another subnet is taken when the chosen one turns out to be used.
+/// Retries with another subnet if the allocated one turns out to be in use.
 const SUBNET_TRIES: u32 = 8;
 
 impl EventLoop {
     pub(super) fn network_command(&mut self, command: NetworkCommand) {
-        // A client that went away needs no answer.
+        // Send errors are ignored: the client may have disconnected.
         match command {
             NetworkCommand::Create { spec, reply } => self.create_network(*spec, SUBNET_TRIES, reply),
             NetworkCommand::List { reply } => {
@@ -100,7 +99,7 @@ impl EventLoop {
                 result,
                 reply,
             } => {
-                // What the host still has is given to nobody else.
+                // If the teardown failed, the address is still on the host and must not be reused.
                 if result.is_ok() {
                     self.networks.release(&address);
                 }
@@ -124,7 +123,7 @@ impl EventLoop {
             Ok(network) => network,
             Err(failure) => return drop(reply.send(Err(failure))),
         };
-        // On record before it is made: what a crash leaves is made complete by the next engine.
+        // Save the record first, so that the next engine finishes the creation after a crash.
         if let Err(error) = self.records.save_network(&network) {
             return drop(reply.send(Err(error.into())));
         }
@@ -147,14 +146,14 @@ impl EventLoop {
         };
         let network = self.networks.remove(id);
         if let Err(error) = self.records.remove_network(id) {
-            tracing::error!(network = id, %error, "the record of a network that was not made could not be removed");
+            tracing::error!(network = id, %error, "cannot remove the record of a network that failed to create");
         }
         let taken = matches!(
             error,
             berth_exec::ExecError::Network(berth_exec::NetworkError::SubnetTaken { .. })
         );
         match network.filter(|network| taken && !network.chosen) {
-            // Somebody else was quicker; the next one may be free.
+            // Another process took the subnet first; try the next one.
             Some(network) if tries > 0 => {
                 spec.used.push(network.subnet);
                 self.create_network(spec, tries - 1, reply);
@@ -188,7 +187,7 @@ impl EventLoop {
     }
 
     fn network_removed(&mut self, id: &str) {
-        // Its bridge is gone: a record that stays for want of room is owed.
+        // The bridge is already gone, so if the disk is full the deletion stays pending.
         if let Err(error) = self.records.remove_network(id) {
             tracing::error!(network = id, %error, "the record of a removed network could not be removed");
         }
@@ -213,7 +212,7 @@ impl EventLoop {
         }
     }
 
-    /// The containers that have a place in a network.
+    /// The containers with an endpoint on a network.
     fn rows(&self, id: &str) -> Vec<NetworkRow> {
         let containers = self.containers.values().map(|entry| &entry.container);
         let rows = containers.filter_map(|container| {
@@ -237,7 +236,7 @@ impl EventLoop {
         let mut requested = attachments(&self.networks, request, &id_of)?;
         let links = request.host_config.links.iter().flatten();
         let (targets, mut services) = (self.link_targets(), BTreeMap::new());
-        // In a network of users a link is a name.
+        // On a user-defined network a link is only a DNS alias.
         if let Some(first) = requested
             .first_mut()
             .filter(|first| first.network != crate::model::attachments::BRIDGE_NETWORK_ID)
@@ -258,7 +257,7 @@ impl EventLoop {
         Ok((requested, links?))
     }
 
-    /// Refuses a start for which a network is missing: clients are to see that it is not there.
+    /// Rejects a start early if a network is missing, so that clients get a not-found error.
     pub(super) fn check_networks(&self, id: &str) -> Result<(), Failure> {
         let container = &self.containers[id].container;
         if !self.actions.wants_address(&container.spec) {
@@ -289,7 +288,7 @@ impl EventLoop {
         }
     }
 
-    /// Has it on record; the place is one of a running container that is to be made now.
+    /// Saves the attachment. For a running container, returns the endpoint to create on the host.
     fn begin_connect(
         &mut self,
         reference: &str,
@@ -409,14 +408,14 @@ impl EventLoop {
         Ok(address.map(|address| (id, address)))
     }
 
-    /// The networks that lead out of themselves.
+    /// IDs of the non-internal networks.
     fn routable_networks(&self) -> BTreeSet<String> {
         let ready = self.networks.ready().into_iter();
         let routable = ready.filter(|network| !network.internal);
         routable.map(|network| network.id.clone()).collect()
     }
 
-    /// A place that came to nothing.
+    /// Rolls back a failed connect.
     fn roll_back_endpoint(&mut self, id: &str, address: &Address) {
         self.networks.release(address);
         if self.containers.contains_key(id) {
@@ -438,7 +437,7 @@ impl EventLoop {
         }
     }
 
-    /// An event of a network: a container has a place in it, or has it no more.
+    /// Emits a network `connect` or `disconnect` event.
     pub(super) fn emit_endpoint(&self, container: &Container, address: &Address, action: &str) {
         let name = self
             .networks

@@ -1,4 +1,4 @@
-//! Which containers others are to find, and who hears of it.
+//! Publishes containers' service discovery registrations.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,34 +11,34 @@ use crate::model::inputs::Reply;
 use crate::model::lifecycle::Outcome;
 use crate::model::registration::Registration;
 
-/// Containers that have the network of another one, one after the other. Nobody makes more.
+/// Maximum length of a `--network container:` chain to follow.
 const MAX_NETWORK_CHAIN: usize = 16;
 
-/// What the announcer was told, beside what each container has of it.
+/// Publishing state that is not stored in the container entries.
 #[derive(Debug, Default)]
 pub(crate) struct Announced {
-    /// Containers with the network of another one.
+    /// Containers that share another container's network namespace.
     joined: BTreeSet<String>,
-    /// A container is gone, and the announcer has not heard of it.
+    /// A registered container was removed, and that is not yet published.
     has_pending_removal: bool,
 }
 
 impl Announced {
-    /// A container is gone, which the announcer may know.
+    /// Records a container's removal.
     pub(super) fn record_removal(&mut self, was_registered: bool) {
         self.has_pending_removal |= was_registered;
     }
 }
 
 impl EventLoop {
-    /// Tells the announcer and the resolvers what is true now. It costs what may have changed.
+    /// Publishes the current state to the announcer and the resolvers, examining only dirty containers.
     pub(crate) fn publish_registrations(&mut self) {
         self.publish_names();
         let mut dirty = self.containers.take_for_registrations();
         if dirty.is_empty() {
             return;
         }
-        // What others do counts for those that have joined the network of one.
+        // Containers that share a network namespace depend on its owner, so always recheck them.
         let joined = self.announced.joined.iter().filter(|id| !dirty.contains(*id));
         let joined: Vec<String> = joined.cloned().collect();
         dirty.extend(joined);
@@ -67,13 +67,13 @@ impl EventLoop {
         }
     }
 
-    /// What the announcer is to know of a container.
+    /// A container's current registration.
     pub(super) fn registration(&self, container: &Container) -> Option<Registration> {
         container.registration(self.network_owner(container))
     }
 
-    /// The container whose network one has: itself, unless it has joined another one. None when that network has ended: the next
-    /// run of the other one has a new one.
+    /// The container that owns this one's network namespace, possibly itself. `None` if the owner has exited,
+    /// since its next run gets a new namespace.
     pub(super) fn network_owner<'a>(&'a self, container: &'a Container) -> Option<&'a Container> {
         let mut owner = container;
         for _ in 0..MAX_NETWORK_CHAIN {
@@ -91,7 +91,7 @@ impl EventLoop {
         is_alive.then_some(owner)
     }
 
-    /// Answers a request that was carried out, when others find the container if that is to be.
+    /// Replies to a successful request once it is durable and, if the container is discoverable, registered.
     pub(super) fn reply_after_registration(&mut self, container: &str, reply: Reply<Outcome>) {
         let entry = self.containers.get(container);
         let discoverable = entry.and_then(|entry| {

@@ -1,4 +1,4 @@
-//! Answers that promise something: they go out when it is on the disk, and all that wait share one flush.
+//! Group commit: replies to writes are sent once the records are durable, and share one fsync.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,27 +9,30 @@ use super::EventLoop;
 use crate::model::error::{Failure, RecordError};
 use crate::model::inputs::Reply;
 
-/// What is done with the word whether the disk has it.
+/// A callback for the result of the fsync.
 type FlushCallback = Box<dyn FnOnce(Result<(), Arc<RecordError>>) + Send>;
 
-/// Those that wait for the next flush.
+/// The callbacks waiting for the next fsync.
 #[derive(Default)]
 pub(crate) struct PendingReplies(Vec<FlushCallback>);
 
 impl fmt::Debug for PendingReplies {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_tuple("Answers").field(&self.0.len()).finish()
+        formatter
+            .debug_tuple("PendingReplies")
+            .field(&self.0.len())
+            .finish()
     }
 }
 
 impl EventLoop {
-    /// Answers a request that may have changed something. A refusal promises nothing.
+    /// Replies to a mutating request: after the fsync on success, immediately on error.
     pub(super) fn reply_when_durable<T: Send + 'static>(
         &mut self,
         reply: Reply<T>,
         result: Result<T, Failure>,
     ) {
-        // A client that went away needs no answer.
+        // Send errors are ignored: the client may have disconnected.
         match result {
             Ok(value) => self.when_written(move |written| {
                 drop(reply.send(written.map(|()| value).map_err(Failure::Record)));
@@ -38,7 +41,7 @@ impl EventLoop {
         }
     }
 
-    /// Does something when all that was written until now is on the disk, or cannot be.
+    /// Runs a callback once all writes so far are durable, or the fsync has failed.
     pub(super) fn when_written(&mut self, then: impl FnOnce(Result<(), Arc<RecordError>>) + Send + 'static) {
         if self.records.needs_sync() {
             self.pending_replies.0.push(Box::new(then));
@@ -47,7 +50,7 @@ impl EventLoop {
         }
     }
 
-    /// After some inputs: answers have the records flushed, and all else waits a moment for an answer that does.
+    /// After a batch of inputs: flushes now if replies are waiting, otherwise schedules a delayed flush.
     pub(super) fn flush_or_schedule(&mut self) {
         if !self.pending_replies.0.is_empty() {
             self.flush();
@@ -56,7 +59,7 @@ impl EventLoop {
         }
     }
 
-    /// Has the disk take what was written, and gives the answers that wait for that.
+    /// Syncs the records and sends the pending replies.
     pub(super) fn flush(&mut self) {
         if !self.records.needs_sync() {
             return;
@@ -64,7 +67,7 @@ impl EventLoop {
         let written = self.records.sync().map_err(Arc::new);
         if let Err(error) = &written {
             let error = chain(error);
-            tracing::error!(error, "what has happened to containers could not be written");
+            tracing::error!(error, "cannot save container state");
         }
         for then in self.pending_replies.0.drain(..) {
             then(written.clone());

@@ -1,4 +1,4 @@
-//! What has become of a run: launched, failed, ended, cleaned up, removed.
+//! Handles run events: launched, launch failed, exited, cleaned up and removed.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -29,14 +29,14 @@ impl EventLoop {
         self.actions.launch(&container);
     }
 
-    /// Has the lines of a container sent to whoever else wants them.
+    /// Starts forwarding a container's log, if its log driver requires it.
     pub(super) fn send_log(&self, id: &str) {
         let entry = &self.containers[id];
         self.actions.send_log(&entry.container, entry.run.subscribe());
     }
 
-    /// What a launch will do to the host is on record before it does it, so that it can be undone after a crash. What
-    /// cannot be put on record is not done. Nothing waits for the disk: after a power cut there is nothing to be undone.
+    /// Writes a launch's host changes before they happen, so that they can be undone after a crash; a failed
+    /// write aborts the launch. No fsync is awaited, since a power loss leaves nothing to undo.
     pub(super) fn planned(
         &mut self,
         id: &str,
@@ -52,7 +52,7 @@ impl EventLoop {
         });
         let container = Arc::clone(&self.containers[id].container);
         self.records.try_save(&container)?;
-        // The disk takes it meanwhile: the answer to the start will not have to wait for that.
+        // Start the fsync now, in parallel with the launch, so that the reply need not wait for it.
         self.when_written(|_| ());
         let endpoints = container.run.place.iter().flat_map(NetworkState::addresses);
         let endpoints = endpoints.filter(|address| !address.is_default_bridge());
@@ -70,7 +70,7 @@ impl EventLoop {
             entry.retained_registration = None;
         }
         let restart_count = self.restarts(id, |restarts| restarts.count());
-        // The next engine has it from the keeper; without one, what was to be started counts as started.
+        // No fsync needed: the next engine asks the keeper, and without one treats a launching container as started.
         self.update_without_sync(id, |container| {
             container.begin_run(launched.pid, launched.started_at);
             container.run.restart_count = restart_count;
@@ -105,13 +105,13 @@ impl EventLoop {
             container.run.exit_code = failure.kind.exit_code();
             container.run.error.clone_from(&failure.message);
             if container.run.status == Status::Restarting {
-                // There is no next start to wait for.
+                // No restart is pending any more.
                 container.run.status = Status::Exited;
             }
         });
         self.log_unsaved(id, saved);
         self.publish_registrations();
-        // Whoever waits for the next exit of a container that never starts would wait for ever.
+        // Count a failed launch as an exit, or `wait --condition next-exit` would hang forever.
         self.containers[id].run.send_modify(|run| {
             run.exits += 1;
             run.exit_code = failure.kind.exit_code();
@@ -136,7 +136,7 @@ impl EventLoop {
             .lifecycle
             .restarts()
             .set_fenced(exit.code != 0 && self.actions.is_fenced(id));
-        // The end of the engine is no wish of the user's.
+        // A stop at engine shutdown is not a manual stop.
         let manually_stopped = entry.lifecycle.restarts().is_manually_stopped() && !self.closed;
         let (will_restart, by_policy) = (
             entry.lifecycle.will_restart(),
@@ -174,11 +174,11 @@ impl EventLoop {
         self.step(id, lifecycle::Input::Exited);
     }
 
-    /// It is found where it was, for as long as its next start takes.
+    /// Keeps the container's registration while it restarts.
     fn retain_registration(&mut self, id: &str) {
         let registration = self.registration(&self.containers[id].container);
         if let Some(entry) = self.containers.get_mut(id) {
-            // What stays out whatever becomes of it is no news either.
+            // Also keep a damped registration, so that it does not churn.
             let is_damped = entry.container.run.damped.is_some();
             entry.retained_registration = registration
                 .filter(|found| is_damped || found.is_found())
@@ -188,7 +188,7 @@ impl EventLoop {
         }
     }
 
-    /// A killed container does not end: whoever waits for that is told why.
+    /// A killed container has not exited: fails the waiting requests with the reason.
     pub(super) fn stuck(&mut self, id: &str, exits: u64, reason: String) {
         let Some(entry) = self.containers.get_mut(id) else {
             return;
@@ -199,14 +199,14 @@ impl EventLoop {
         tracing::warn!(
             container = entry.container.name,
             reason,
-            "a killed container does not end"
+            "a killed container has not exited"
         );
         entry.stuck_reason = reason;
         entry.drops_volumes = false;
         self.step(id, lifecycle::Input::Stuck);
     }
 
-    /// A container that was to be started again takes too long: nobody is to be sent to where it was.
+    /// Drops the retained registration of a container whose restart takes too long.
     pub(super) fn expire_retained_registration(&mut self, id: &str, exits: u64) {
         if let Some(entry) = self.containers.get_mut(id)
             && entry.run.borrow().exits == exits
@@ -223,7 +223,7 @@ impl EventLoop {
         let container = Arc::clone(&entry.container);
         self.emit_endpoints(&container, "disconnect");
         self.emit_volumes(&container, "unmount");
-        // The address is given away when its network is gone.
+        // The address is released later, on `Disconnected`.
         self.update_without_sync(id, |container| {
             container.run.place = None;
             container.run.plan = None;
@@ -244,7 +244,8 @@ impl EventLoop {
         }
         let entry = &self.containers[id];
         let container = Arc::clone(&entry.container);
-        // Before its record: an end in between would leave them to nobody. Whoever waits for the removal finds them gone.
+        // Remove anonymous volumes before the record, or a crash in between would leak them. They are also
+        // gone by the time the client gets its reply.
         if container.host_config.auto_remove || entry.drops_volumes {
             self.drop_anonymous(&container);
         }

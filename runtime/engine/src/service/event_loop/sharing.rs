@@ -1,4 +1,4 @@
-//! What a container has of other containers, and of volumes.
+//! A container's references to other containers' namespaces and to volumes.
 
 use berth_plan::{Ipc, MountSource, NamespaceMode, ResolveContext, Spec, UserMount};
 use berth_wire::docker::{CreateRequest, HostConfig};
@@ -10,7 +10,7 @@ use crate::model::container::Container;
 use crate::model::error::{Failure, LaunchFailure, LaunchFailureKind};
 
 impl EventLoop {
-    /// What a request names of other containers.
+    /// Resolves a request's references to other containers.
     pub(super) fn references(&self, request: &CreateRequest) -> Result<ResolveContext, Failure> {
         let mut given = ResolveContext::default();
         if request.host_config.network_mode == "container:" {
@@ -45,7 +45,7 @@ impl EventLoop {
         Ok(given)
     }
 
-    /// What containers have for SELinux: the others' are theirs alone.
+    /// Collects the SELinux labels and levels in use, which must stay unique.
     fn collect_selinux_labels(&self, given: &mut ResolveContext) {
         if self.actions.shared.facts.selinux.is_none() {
             return;
@@ -58,7 +58,7 @@ impl EventLoop {
         }
     }
 
-    /// A container that another one names: its absence is no reason to look for an image.
+    /// Looks up a referenced container, with a distinct error so that clients do not try to pull an image.
     fn referenced_container(&self, reference: &str) -> Result<&Container, Failure> {
         let id = self
             .id_of(reference)
@@ -66,7 +66,7 @@ impl EventLoop {
         Ok(&self.containers[&id].container)
     }
 
-    /// Modes name containers by their ids from here on: names may change.
+    /// Rewrites `container:NAME` modes to use IDs, since names can change.
     pub(super) fn pin_modes_to_ids(&self, given: &ResolveContext, host: &mut HostConfig) {
         for mode in [&mut host.network_mode, &mut host.pid_mode, &mut host.ipc_mode] {
             let id = mode
@@ -78,7 +78,7 @@ impl EventLoop {
         }
     }
 
-    /// Makes those volumes that are not there.
+    /// Creates a container's missing volumes.
     pub(super) fn create_volumes(&self, spec: &Spec) -> Result<(), Failure> {
         for mount in &spec.mounts {
             if let MountSource::Volume(volume) = &mount.source {
@@ -94,7 +94,7 @@ impl EventLoop {
         Ok(())
     }
 
-    /// Removes the volumes of a container that nobody has named, if no other container has them.
+    /// Removes a container's anonymous volumes, unless another container uses them.
     pub(super) fn drop_anonymous(&self, container: &Container) {
         for name in container.anonymous_volumes() {
             let has =
@@ -109,12 +109,12 @@ impl EventLoop {
                     self.events.publish("volume", "destroy", &name, attributes);
                 }
                 Err(Failure::NoSuchVolume(_)) => {}
-                Err(error) => tracing::error!(volume = name, %error, "a volume of a removed container stays"),
+                Err(error) => tracing::error!(volume = name, %error, "cannot remove an anonymous volume"),
             }
         }
     }
 
-    /// Makes sure that the containers whose namespaces are to be shared run.
+    /// Checks that the containers whose namespaces this one joins are running.
     pub(super) fn check_joined(&self, container: &Container) -> Result<(), LaunchFailure> {
         let spec = &container.spec;
         let conflict = |message: String| LaunchFailure {
@@ -158,7 +158,7 @@ impl EventLoop {
     }
 }
 
-/// Names the volumes that have no name.
+/// Generates names for anonymous volumes.
 pub(super) fn name_volumes(spec: &mut Spec) -> Result<(), Failure> {
     for mount in &mut spec.mounts {
         if let MountSource::Volume(volume) = &mut mount.source {
@@ -171,7 +171,7 @@ pub(super) fn name_volumes(spec: &mut Spec) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A mount as another container has it; file systems in memory are nobody else's.
+/// A mount as inherited through `--volumes-from`; tmpfs mounts are not inherited.
 fn inherited(mount: &UserMount, read_only: bool) -> Option<UserMount> {
     let mut mount = mount.clone();
     mount.flags.read_only |= read_only;

@@ -1,4 +1,4 @@
-//! Changes that clients ask for, and what the lives of containers make of them.
+//! Feeds client requests into the lifecycle state machine and executes its effects.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::model::inputs::{Change, Reply};
 use crate::model::lifecycle::{self, Effect, Grace, LifecycleEvent, Outcome, Phase, Ticket};
 use crate::model::restart::RestartState;
 
-/// Seconds between the stop signal and SIGKILL when nobody says otherwise; Docker's.
+/// Docker's default stop timeout, in seconds.
 const DEFAULT_GRACE: u64 = 10;
 
 const SIGTERM: i32 = 15;
@@ -31,14 +31,14 @@ impl EventLoop {
         if self.closed && starts {
             return drop(reply.send(Err(Failure::Stopping)));
         }
-        // What a policy starts finds out at each try whether its networks are there.
+        // Policy starts check their networks on each attempt instead.
         if starts
             && change != Change::StartByPolicy
             && let Err(failure) = self.check_networks(&id)
         {
             return self.reject_start(&id, failure, reply);
         }
-        // A start that fails would end the attempts of a container that waits for the cluster.
+        // Reject early: a failed manual start would stop the retries of a fenced container.
         if starts
             && change != Change::StartByPolicy
             && self.containers[&id].container.run.status == Status::Restarting
@@ -91,7 +91,8 @@ impl EventLoop {
         }
     }
 
-    /// Whether a container is still to start with the engine: no client has stopped it meanwhile.
+    /// Clears the pending boot start and returns whether it is still wanted, that is, no client has stopped
+    /// the container.
     fn take_due(&mut self, id: &str) -> bool {
         let entry = self.containers.get_mut(id);
         entry.is_some_and(|entry| {
@@ -99,7 +100,7 @@ impl EventLoop {
         })
     }
 
-    /// A client stops a container that waits to start with the engine.
+    /// Cancels a container's pending boot start because a client stopped it.
     fn cancel_start(&mut self, id: &str) {
         self.restarts(id, RestartState::mark_manually_stopped);
         self.cancel_restart(id);
@@ -108,7 +109,7 @@ impl EventLoop {
         }
     }
 
-    /// Unless the removal is refused its volumes without a name go as well.
+    /// Removes a container with its anonymous volumes; the flag is restored if the removal is rejected.
     fn remove_with_volumes(&mut self, id: &str, ticket: Ticket, input: lifecycle::Input) {
         let Some(entry) = self.containers.get_mut(id) else {
             return;
@@ -122,7 +123,7 @@ impl EventLoop {
         }
     }
 
-    /// A container that is to go when it ends goes too when it cannot begin, and whoever hears of it finds it removed.
+    /// Fails a start. An auto-remove container is removed first, so that it is gone when the client sees the error.
     fn reject_start(&mut self, id: &str, failure: Failure, reply: Reply<Outcome>) {
         let container = &self.containers[id].container;
         if !container.host_config.auto_remove || container.run.status.counts_as_running() {
@@ -135,13 +136,13 @@ impl EventLoop {
         };
         self.change(id, removal, remover);
         self.actions.shared.runtime.spawn(async move {
-            // Whether it could be removed or not, the reason is why it did not start.
+            // Report the start error whether or not the removal succeeded.
             drop(removed.await);
             drop(reply.send(Err(failure)));
         });
     }
 
-    /// Lets the life of a container take an input and carries out what follows.
+    /// Feeds an input to a container's state machine and executes the effects.
     pub(super) fn step(&mut self, id: &str, input: lifecycle::Input) {
         let Some(entry) = self.containers.get_mut(id) else {
             return;
@@ -183,7 +184,7 @@ impl EventLoop {
                     container.run.drops_volumes = drops_volumes;
                 });
                 if drops_volumes {
-                    // The sign that its files leave to the next engine does not tell of volumes.
+                    // Persist the flag: the tombstone directory does not record whether volumes are removed too.
                     let saved = self.update(id, |_| {});
                     self.log_unsaved(id, saved);
                 }
@@ -191,7 +192,7 @@ impl EventLoop {
             }
             Effect::Outcome(ticket, outcome) => self.complete_request(&container, ticket, outcome),
             Effect::Emit(LifecycleEvent::Started) => {
-                // A client was faster than the start with the engine, which must not run the container a second time.
+                // A client started the container first, so cancel its boot start.
                 if self.take_due(id)
                     && let Some(gate) = &self.actions.shared.gate
                 {
@@ -233,13 +234,13 @@ impl EventLoop {
                 container = container.name,
                 error = container.run.error,
                 milliseconds,
-                "a container did not start: the next try follows"
+                "container failed to start; retrying"
             );
         }
         self.actions.arm_restart(id, number, milliseconds);
     }
 
-    /// It waits no more for its next start.
+    /// Takes a container out of the `restarting` state.
     fn cancel_restart(&mut self, id: &str) {
         if let Some(entry) = self.containers.get_mut(id) {
             entry.retained_registration = None;

@@ -1,4 +1,4 @@
-//! Changed limits and restart policies.
+//! Updates resource limits and restart policies.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::model::restart::Policy;
 use crate::model::update::merged;
 
 impl EventLoop {
-    /// Checks the wish; limits of a container that runs are changed first, and put on record when they are.
+    /// Validates an update. For a running container, applies the limits first and saves them on success.
     pub(super) fn update_options(&mut self, reference: &str, changes: Box<HostConfig>, reply: Reply<()>) {
         let checked = self.id_of(reference).and_then(|id| {
             let entry = &self.containers[&id];
@@ -30,7 +30,7 @@ impl EventLoop {
             Ok((id, steps)) if self.containers[&id].lifecycle.phase() == Phase::Running => {
                 self.actions.change_limits(&id, steps, changes, reply);
             }
-            // A launch under way may have its limits already; they are those of its next run then.
+            // A launch in progress may already have set its limits; the new ones then apply to the next run.
             Ok((id, _)) => {
                 let changed = self.options_changed(&id, &changes, false);
                 self.reply_when_durable(reply, changed);
@@ -38,7 +38,7 @@ impl EventLoop {
         }
     }
 
-    /// The kernel has taken them, which cannot be refused any more, or there was nothing for it to take.
+    /// Saves an update. If it is already `applied` to the cgroup, a failed write is only logged.
     pub(super) fn options_changed(
         &mut self,
         id: &str,

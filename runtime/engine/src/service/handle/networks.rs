@@ -1,4 +1,4 @@
-//! Questions about networks.
+//! Network commands for the event loop.
 
 use berth_wire::docker::EndpointSettings;
 

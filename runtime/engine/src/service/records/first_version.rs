@@ -7,19 +7,19 @@ use std::path::{Path, PathBuf};
 use super::line::{Key, Kind};
 use crate::model::error::RecordError;
 
-/// The end of the name of a snapshot that is not finished. An end in the middle, or a full disk, leaves one, and sled takes it
-/// for its newest.
+/// Extension of an unfinished sled snapshot. A crash or full disk leaves one behind, and sled would load it
+/// as the newest.
 const UNFINISHED: &str = "generating";
 
-/// Memory for sled's pages.
+/// Size of sled's page cache.
 const CACHE: u64 = 4 * 1024 * 1024;
 
-/// Where the database is.
+/// The database directory.
 pub(super) fn directory(data_dir: &Path) -> PathBuf {
     data_dir.join("records")
 }
 
-/// Room that was kept for a full disk.
+/// The ballast file that reserved space for a full disk.
 fn reserve(data_dir: &Path) -> PathBuf {
     data_dir.join("reserve")
 }
@@ -69,7 +69,7 @@ fn is_full(error: &sled::Error) -> bool {
     matches!(error, sled::Error::Io(error) if error.kind() == io::ErrorKind::StorageFull)
 }
 
-/// Removes what is left of them when all records are in the journal.
+/// Deletes the version 1 files after migration.
 pub(super) fn remove(data_dir: &Path) {
     let (directory, reserve) = (directory(data_dir), reserve(data_dir));
     let removed = [fs::remove_dir_all(&directory), fs::remove_file(&reserve)];

@@ -1,8 +1,7 @@
-//! The records on disk: two files whose room is taken beforehand, so that a full disk keeps nobody from writing down what has
-//! happened.
+//! The record journal: two preallocated files, so that state changes can be saved even on a full disk.
 //!
-//! A change is one more line at the end of the current file. When that has no room left, all records are written to the other
-//! file, which is the current one from then on: a new generation. An end in the middle of that leaves the one before whole.
+//! Each change appends a line to the current file. When that is full, all records are compacted into the
+//! other file as a new generation. A crash during compaction leaves the previous generation intact.
 
 use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File};
@@ -16,20 +15,20 @@ use crate::model::error::RecordError;
 /// The names of the files.
 const NAMES: [&str; 2] = ["a", "b"];
 
-/// The room of each file at first, in bytes: that of some 100 containers. Both grow when half of one is in use.
+/// Initial size of each file in bytes, enough for about 100 containers. Both grow when live records fill half of one.
 const CAPACITY: u64 = 2 * 1024 * 1024;
 
-/// Zeros are written in pieces of so many bytes.
+/// Chunk size for writing zeros.
 const ZERO_CHUNK_BYTES: u64 = 256 * 1024;
 
-/// Variables of containers may be secrets.
+/// Owner-only, since environment variables may contain secrets.
 const PRIVATE: u32 = 0o600;
 const PRIVATE_DIRECTORY: u32 = 0o700;
 
-/// Documents by their records; none for one that is gone.
+/// Documents by key; `None` marks a deletion.
 type Documents = BTreeMap<Key, Option<Vec<u8>>>;
 
-/// Where a line is in the current file.
+/// Position of a line in the current file.
 #[derive(Debug, Clone, Copy)]
 struct LineSpan {
     offset: u64,
@@ -41,36 +40,36 @@ struct LineSpan {
 pub(super) struct Journal {
     directory: PathBuf,
     files: [File; 2],
-    /// Which file is written.
+    /// Index of the active file.
     current: usize,
     generation: u64,
-    /// The room of each file.
+    /// The preallocated size of each file.
     capacity: u64,
-    /// Where the next line goes.
+    /// Offset of the next line.
     end: u64,
-    /// What is before this place is on the disk.
+    /// Everything before this offset is durable.
     synced: u64,
     /// The newest line of each record.
     index: BTreeMap<Key, LineSpan>,
-    /// What has been written since the last flush: a disk that fails takes it away.
+    /// Changes since the last fsync, kept in memory in case it fails.
     unsynced: Documents,
-    /// A write or a flush has failed. All records are written anew then, to the other file.
+    /// A write or fsync failed, so all records must be rewritten to the other file.
     failed: bool,
 }
 
-/// What is read of a file: the lines of its newest generation.
+/// The newest generation read from a journal file.
 #[derive(Debug, Default)]
 struct FileContents {
     generation: u64,
     documents: Documents,
-    /// The most that a line says to have been on the disk.
+    /// The highest durable offset recorded in any line.
     synced: u64,
-    /// Bytes of whole lines before that place.
+    /// Bytes of valid lines before `synced`.
     valid_bytes: u64,
 }
 
 impl Journal {
-    /// Opens or makes it.
+    /// Opens or creates the journal.
     pub(super) fn open(directory: &Path) -> Result<Self, RecordError> {
         let (files, capacity) = open_files(directory)?;
         let found = [read(&files[0]), read(&files[1])];
@@ -82,10 +81,10 @@ impl Journal {
         if is_damaged {
             tracing::error!(
                 path = %directory.join(NAMES[newest]).display(),
-                "the records of containers are damaged: what changed last of some may be forgotten"
+                "the records of containers are damaged: some recent changes may be lost"
             );
         }
-        // Without a line that was written after them the records of the newer file may not be complete: those of the older one are.
+        // Without a line written after compaction, the newer file may be incomplete; the older one is complete.
         let is_complete = newer.synced > 0;
         let complete_file = if is_complete { newest } else { 1 - newest };
         let mut documents = older.documents;
@@ -140,7 +139,7 @@ impl Journal {
         read().map_err(failed("reading", &self.path()))
     }
 
-    /// Writes what may be refused: after a failure it is as if nobody had asked.
+    /// Writes a change that may be rejected: on failure it is rolled back.
     pub(super) fn try_write(&mut self, key: Key, document: Vec<u8>) -> Result<(), RecordError> {
         self.ensure_capacity(&key, document.len() as u64)?;
         let before = self.unsynced.get(&key).cloned();
@@ -154,7 +153,7 @@ impl Journal {
         written
     }
 
-    /// Writes or removes what has happened. After a failure it is written with the next change, or by [`Journal::sync`].
+    /// Writes or deletes a record unconditionally. A failed write is retried by the next change or [`Journal::sync`].
     pub(super) fn write(&mut self, key: Key, document: Option<Vec<u8>>) -> Result<(), RecordError> {
         let line = Line {
             generation: self.generation,
@@ -183,9 +182,9 @@ impl Journal {
         Ok(())
     }
 
-    /// Returns when all that was written is on the disk.
+    /// Makes all writes durable.
     pub(super) fn sync(&mut self) -> Result<(), RecordError> {
-        // After a failed flush the kernel may have dropped what it should have written: it is not asked a second time.
+        // Never retry a failed fsync: the kernel may have dropped the dirty pages.
         if self.failed || self.files[self.current].sync_data().is_err() {
             return self.compact();
         }
@@ -194,7 +193,7 @@ impl Journal {
         Ok(())
     }
 
-    /// Writes all records to the other file, and goes on there when they are on the disk.
+    /// Rewrites all records to the other file, and switches to it once they are durable.
     fn compact(&mut self) -> Result<(), RecordError> {
         self.failed = true;
         let mut keys: Vec<Key> = self.index.keys().chain(self.unsynced.keys()).cloned().collect();
@@ -235,7 +234,7 @@ impl Journal {
         self.generation = generation;
         let other = 1 - self.current;
         let file = &self.files[other];
-        // What begins the changes says that the records before it are whole: they are on the disk first.
+        // The `begin` line marks the preceding records as complete, so sync them first.
         let written = file
             .write_all_at(&bytes, 0)
             .and_then(|()| file.sync_data())
@@ -251,8 +250,8 @@ impl Journal {
         Ok(())
     }
 
-    /// Keeps room for what may be refused no more: half of each file for the starts of what is there, and half of that for
-    /// what happens to it.
+    /// Keeps headroom for writes that cannot be rejected: new records may fill half of a file, and updates
+    /// three quarters.
     fn ensure_capacity(&mut self, key: &Key, length: u64) -> Result<(), RecordError> {
         let used = self.index.values().map(|span| span.length).sum::<u64>() + length;
         let half = self.capacity / 2;
@@ -260,16 +259,16 @@ impl Journal {
         if used > limit { self.grow(used) } else { Ok(()) }
     }
 
-    /// Has both files so large that this is at most half of each.
+    /// Grows both files to at least twice `used`.
     fn grow(&mut self, used: u64) -> Result<(), RecordError> {
         let new_capacity = (used * 2).next_power_of_two().max(self.capacity);
         for (file, name) in self.files.iter().zip(NAMES) {
             let grown = file.metadata().and_then(|found| {
                 let length = found.len();
-                // What it has got in vain is given back.
+                // On failure, release the partial allocation.
                 fill(file, length, new_capacity).inspect_err(|_| drop(file.set_len(length)))
             });
-            grown.map_err(failed("making room in", &self.directory.join(name)))?;
+            grown.map_err(failed("growing", &self.directory.join(name)))?;
         }
         self.capacity = new_capacity;
         Ok(())
@@ -280,13 +279,13 @@ impl Journal {
     }
 }
 
-/// The files, and the room that both have.
+/// Opens both files and returns their common capacity.
 fn open_files(directory: &Path) -> Result<([File; 2], u64), RecordError> {
     let created = DirBuilder::new()
         .recursive(true)
         .mode(PRIVATE_DIRECTORY)
         .create(directory);
-    created.map_err(failed("making", directory))?;
+    created.map_err(failed("creating", directory))?;
     let open = |name: &str| {
         let path = directory.join(name);
         let opened = File::options()
@@ -311,7 +310,7 @@ fn open_files(directory: &Path) -> Result<([File; 2], u64), RecordError> {
     let ((first, one), (second, other)) = (open(NAMES[0])?, open(NAMES[1])?);
     let shorter = one.min(other);
     if shorter == 0 {
-        // A new file is there after a power cut when its directory is, too.
+        // Sync the directories, so that the new files survive a power loss.
         for path in [directory, directory.parent().unwrap_or(directory)] {
             let synced = File::open(path).and_then(|directory| directory.sync_all());
             synced.map_err(failed("flushing", path))?;
@@ -320,17 +319,17 @@ fn open_files(directory: &Path) -> Result<([File; 2], u64), RecordError> {
     Ok(([first, second], shorter.max(initial_capacity())))
 }
 
-/// File systems that copy on write need new room for each write otherwise, which a full disk does not have; the others know no
-/// such setting.
+/// Sets `NOCOW`; otherwise copy-on-write file systems need free space for every write. Other file systems
+/// lack the flag.
 fn overwrite_in_place(file: &File) {
     let set = rustix::fs::ioctl_getflags(file)
         .and_then(|flags| rustix::fs::ioctl_setflags(file, flags | rustix::fs::IFlags::NOCOW));
     if let Err(error) = set {
-        tracing::trace!(%error, "records are written as their file system does it");
+        tracing::trace!(%error, "cannot disable copy-on-write for the journal");
     }
 }
 
-/// Takes room for a file by writing zeros. It is on the disk when this returns.
+/// Preallocates a file by writing zeros, then syncs it.
 fn fill(file: &File, from: u64, to: u64) -> io::Result<()> {
     let zeros = vec![0; usize::try_from(ZERO_CHUNK_BYTES).unwrap_or_default()];
     let mut offset = from;
@@ -342,7 +341,7 @@ fn fill(file: &File, from: u64, to: u64) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Reads the newest generation of a file. What is not whole is left out: it was never promised, or the disk is damaged.
+/// Reads a file's newest generation, skipping invalid lines (unsynced torn writes or corruption).
 fn read(file: &File) -> io::Result<FileContents> {
     let length = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
     let mut bytes = vec![0; length];
@@ -371,7 +370,7 @@ fn read(file: &File) -> io::Result<FileContents> {
     Ok(found)
 }
 
-/// [`CAPACITY`], or less by a hidden setting for tests, which start a thousand engines.
+/// [`CAPACITY`], or less through a hidden setting for tests, which start a thousand engines.
 fn initial_capacity() -> u64 {
     let setting = std::env::var("BERTH_TEST_JOURNAL_BYTES").ok();
     let setting = setting.and_then(|bytes| bytes.parse::<u64>().ok());

@@ -1,34 +1,34 @@
-//! One line of the journal: its checksum, the generation that it belongs to, how much before it is on the disk, and a record.
+//! A journal line: checksum, generation, durable offset and a record.
 
 use std::fmt;
 
 /// Digits of the checksum.
 const CHECKSUM: usize = 8;
 
-/// What a record is of.
+/// The type of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
     Container,
     Network,
 }
 
-/// Which record.
+/// A record's type and ID.
 pub(super) type Key = (Kind, String);
 
-/// What a line says.
+/// The payload of a line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Entry<'a> {
-    /// A generation begins.
+    /// Marks the end of compaction and the start of appended changes.
     Begin,
-    /// A record is this document from here on, or is gone.
+    /// Sets a record's document, or deletes the record if `None`.
     Record(Key, Option<&'a [u8]>),
 }
 
-/// A line that is whole.
+/// A valid journal line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Line<'a> {
     pub(super) generation: u64,
-    /// So many bytes of the file were on the disk when it was written; 0 while all records are being written anew.
+    /// The file's durable length when this line was written; 0 during compaction.
     pub(super) synced: u64,
     pub(super) entry: Entry<'a>,
 }
@@ -43,7 +43,7 @@ impl fmt::Display for Kind {
 }
 
 impl<'a> Line<'a> {
-    /// With the line feed at its end. Documents have none in them.
+    /// Encodes the line with its trailing newline. Documents contain no newlines.
     pub(super) fn encode(&self) -> Vec<u8> {
         let numbers = format!("{} {}", self.generation, self.synced);
         let (fields, document) = match &self.entry {
@@ -61,7 +61,7 @@ impl<'a> Line<'a> {
         line
     }
 
-    /// None for what is no line, or not whole.
+    /// Returns `None` for a truncated or corrupt line.
     pub(super) fn decode(line: &'a [u8]) -> Option<Self> {
         let (checksum, text) = line.strip_suffix(b"\n")?.split_at_checked(CHECKSUM)?;
         let text = text.strip_prefix(b" ")?;

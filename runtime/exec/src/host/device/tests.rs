@@ -1,4 +1,4 @@
-//! The program is run by a small machine of its own, and must say what the rules say.
+//! Runs the eBPF device filter in a small interpreter and checks it against the rules.
 
 use super::*;
 
@@ -21,7 +21,7 @@ fn rules() -> Vec<DeviceRule> {
     ]
 }
 
-/// Whether the program allows the access; panics at an instruction that it should not have.
+/// Whether the BPF program allows the access. Panics on an unexpected instruction.
 fn allows(program: &[Instruction], kind: u32, access: u32, major: u32, minor: u32) -> bool {
     let context = [access << 16 | kind, major, minor];
     let mut registers = [0_u32; 11];

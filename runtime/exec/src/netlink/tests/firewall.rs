@@ -1,4 +1,4 @@
-//! Beside a firewall that drops what it does not know.
+//! Tests for coexistence with a host firewall that drops by default.
 
 use std::net::Ipv4Addr;
 use std::process::Command;
@@ -34,7 +34,10 @@ fn container_traffic_is_allowed_after_docker_user_rules() {
         ensure_bridge(&own).unwrap();
         nft::ensure_table(TABLE, &own).unwrap();
         allow_networks(TABLE, &networks).unwrap();
-        assert!(!nft::has_filter(2).unwrap(), "a host without iptables stays so");
+        assert!(
+            !nft::has_filter(2).unwrap(),
+            "no iptables filter table is created"
+        );
         let uplink = BridgeConfig {
             name: "uplink0".to_owned(),
             address: Ipv4Addr::new(198, 51, 100, 1),
@@ -47,7 +50,7 @@ fn container_traffic_is_allowed_after_docker_user_rules() {
         serve(&namespace, 80);
         serve(&outside, 80);
         nft::publish(TABLE, &[published(Ipv4Addr::UNSPECIFIED, 8000, web.address, 80)]).unwrap();
-        // As docker leaves it.
+        // The rules that Docker sets up.
         iptables("-P FORWARD DROP");
         iptables("-N DOCKER-USER");
         iptables("-A FORWARD -j DOCKER-USER");
@@ -65,7 +68,7 @@ fn container_traffic_is_allowed_after_docker_user_rules() {
         iptables("-I DOCKER-USER -d 198.51.100.2 -j DROP");
         assert!(inside(&namespace, || is_unreachable(neighbour.address, 80)));
         iptables("-F DOCKER-USER");
-        // Docker starts again, and comes first.
+        // Simulate Docker adding its jump again after a restart; it must still precede ours.
         iptables("-D FORWARD -j DOCKER-USER");
         iptables("-A FORWARD -j DOCKER-USER");
         allow_networks(TABLE, &networks).unwrap();
@@ -80,7 +83,7 @@ fn container_traffic_is_allowed_after_docker_user_rules() {
     });
 }
 
-/// `systemctl restart nftables` begins with this.
+/// `systemctl restart nftables` starts with `flush ruleset`.
 #[test]
 fn rules_are_restored_after_flush_ruleset() {
     in_host_netns(|| {
@@ -101,16 +104,16 @@ fn rules_are_restored_after_flush_ruleset() {
         assert!(!nft::is_intact(TABLE, &networks).unwrap());
         ports.unpublish(&[PublishedRange::from(port(8001))]).unwrap();
         nft::ensure_networks(TABLE, &networks).unwrap();
-        // As the next engine does it.
+        // Restore the guard tables as a restarted engine would.
         let kept = nft::ForwardingGuards::saved(dir.path());
         assert_eq!(kept, guards);
         kept.restore().unwrap();
         assert_eq!(ports.restore().unwrap(), 2);
         assert_eq!(nft::list_published(TABLE).unwrap(), [port(8000), at]);
-        // Forwarding was off before there was an engine: the host still routes nothing of others.
+        // Forwarding was off before the engine started, so the guard table must again block non-container traffic.
         let tables = run_command("nft", "list tables");
         assert!(tables.contains("table inet berth_forwarding\n"), "{tables}");
-        // Rules that somebody has added stay; some that are missing are noticed.
+        // Extra rules are tolerated; missing rules are detected.
         run_command("nft", &format!("add rule inet {TABLE} forward counter"));
         assert!(nft::is_intact(TABLE, &networks).unwrap());
         run_command("nft", &format!("flush chain inet {TABLE} raw"));
@@ -129,7 +132,7 @@ fn ipv6_traffic_is_allowed() {
         run_command("ip6tables", "-P FORWARD DROP");
         let before = run_command("ip6tables", "-S");
         allow_networks(TABLE, &[plain]).unwrap();
-        assert_eq!(run_command("ip6tables", "-S"), before, "no network has it");
+        assert_eq!(run_command("ip6tables", "-S"), before, "no network has IPv6");
         allow_networks(TABLE, &[six]).unwrap();
         let rules = run_command("ip6tables", "-S");
         for direction in ["-i", "-o"] {

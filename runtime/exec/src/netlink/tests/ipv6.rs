@@ -1,4 +1,4 @@
-//! Ports that are published on IPv6 addresses of the host, for containers that have one.
+//! Tests for publishing ports of IPv6 containers on the host's IPv6 addresses.
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -33,7 +33,7 @@ pub(super) fn with_ipv6(bridge: &BridgeConfig, subnet: Ipv6Addr, last: u8) -> En
     }
 }
 
-/// Answers every connection with the address it comes from.
+/// Starts a server that replies to each connection with the client's address.
 fn serve(namespace: &OwnedFd, port: u16) {
     let listener = inside(namespace, || {
         TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)).unwrap()
@@ -99,10 +99,10 @@ fn ipv6_port_is_reachable_except_via_loopback() {
             );
             inside(&other, || observed_source(gateway, 8000));
             inside(&namespace, || observed_source(gateway, 8000));
-            // Whoever listens on ::1 gets what is sent there.
+            // Traffic to `::1` is not translated and reaches a local listener.
             let local = TcpListener::bind((Ipv6Addr::LOCALHOST, 8000)).unwrap();
             TcpStream::connect_timeout(&local.local_addr().unwrap(), TIMEOUT).unwrap();
-            // IPv4 is another matter.
+            // The port is not published on IPv4.
             TcpStream::connect_timeout(
                 &SocketAddr::from((Ipv4Addr::LOCALHOST, 8000)),
                 UNREACHABLE_TIMEOUT,
@@ -148,7 +148,7 @@ fn external_host_reaches_only_published_address_and_port() {
             "another address of the host"
         );
         let seen = inside(&namespace, || observed_source(address_in(OUTSIDE, 2), 80));
-        assert_eq!(seen, host.to_string(), "the container hides behind the host");
+        assert_eq!(seen, host.to_string(), "the container's address is masqueraded");
         let conflicting = published(host, 8000, address_in(SUBNET, 9), 80);
         assert_eq!(
             nft::publish(TABLE, &[conflicting]).unwrap_err().to_string(),
@@ -157,7 +157,8 @@ fn external_host_reaches_only_published_address_and_port() {
     });
 }
 
-/// Without one the kernel asks for no neighbour on behalf of others, so that their first packets are lost.
+/// Without a link-local address the kernel does no neighbour discovery for forwarded packets, so the first
+/// ones are lost.
 #[test]
 fn a_bridge_has_a_link_local_address_before_its_first_container() {
     const TENTATIVE: u8 = 0x40;
@@ -200,7 +201,7 @@ fn ipv6_udp_port_moves_after_conntrack_flush() {
             client.send_to(b"hello", (address_in(SUBNET, 1), 5300)).unwrap();
             assert_eq!(receiver.recv(&mut buffer).unwrap(), 5);
             nft::unpublish(TABLE, &[port]).unwrap();
-            // Without this the second round's datagram follows the first round's flow.
+            // Otherwise the second iteration's datagram would match the first one's conntrack entry.
             flush_flows(address_in(SUBNET, last).into()).unwrap();
         }
     });

@@ -1,4 +1,4 @@
-//! What is in the network of a container, and how it comes there.
+//! Tests for setting up a container's network namespace.
 
 use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, OwnedFd};
@@ -11,10 +11,10 @@ use super::{bridge, connect, endpoint, in_host_netns, inside, interfaces, loopba
 use crate::published_ports::PublishedPorts;
 use crate::{PendingNetwork, host, rollback};
 
-/// Enough to keep the kernel's lock busy.
+/// Enough to cause contention on the kernel's RTNL lock.
 const CONCURRENT_NAMESPACES: u8 = 40;
 
-/// No step here publishes anything.
+/// A placeholder: these tests publish no ports.
 fn no_ports() -> PublishedPorts {
     PublishedPorts::new("none")
 }
@@ -55,7 +55,7 @@ fn ipv6_is_enabled_only_where_requested() {
             );
         }
         assert!(ipv6_is_off(&container, "eth0"));
-        // Only an address that may have had another hardware address is news for its neighbours.
+        // Gratuitous ARP is enabled only if the address may have had a different MAC.
         let mut moved = endpoint(&bridge, 9);
         moved.mac = [2, 0, 0, 0, 0, 9];
         let moved = connect(&moved).unwrap();
@@ -75,7 +75,7 @@ fn ipv6_is_enabled_only_where_requested() {
         let seen = addresses6(&six);
         assert!(seen.contains("fd0000be000000000000000000000003"), "{seen}");
         assert!(seen.contains("00000000000000000000000000000001"), "{seen}");
-        // One more interface, without: what the others have stays.
+        // Adding an IPv4-only interface leaves IPv6 on the others enabled.
         let mut more = endpoint(&bridge, 4);
         "eth1".clone_into(&mut more.interface);
         more.routed = false;
@@ -101,7 +101,7 @@ fn kernel_echoes_veth_indices() {
         let inner = inside(&loopback_only, || {
             index(&mut Socket::open(Family::Route).unwrap(), "eth0").unwrap()
         });
-        // Kernels before 6.2 do not.
+        // Kernels before 6.2 do not echo the indices.
         assert!(
             indexes.is_none_or(|indexes| indexes == (outer, inner)),
             "{indexes:?}"
@@ -123,7 +123,7 @@ fn batch_reports_index_of_first_failure() {
         ];
         let (failed_index, error) = socket.requests(requests).unwrap_err();
         assert_eq!((failed_index, error.raw_os_error()), (1, Some(libc::ENODEV)));
-        // No answer is left over for the next.
+        // No stale reply is left for the next request.
         socket.requests(vec![address(existing, 4)]).unwrap();
         assert_eq!(route::addresses(&mut socket).unwrap().len(), 4, "127.0.0.1 too");
     });
@@ -135,8 +135,8 @@ fn failed_setup_leaves_no_interfaces() {
         let bridge = bridge();
         super::ensure_bridge(&bridge).unwrap();
         let endpoint = endpoint(&bridge, 2);
-        // A step before it fails: the network is made meanwhile, and is to be undone. And it fails itself, as the step that
-        // it is.
+        // Two cases: an earlier step fails while the network is being created, which must be rolled back; and
+        // the network step itself fails.
         let lost = HostStep::WriteFile {
             owner: None,
             path: "/nowhere/file".into(),
@@ -157,7 +157,7 @@ fn failed_setup_leaves_no_interfaces() {
         assert_eq!((failed.index, failed.started), (0, 1));
         assert_eq!(failed.source.to_string(), "no interface \"nowhere0\"");
         assert_eq!(interfaces(), [bridge.name.as_str()]);
-        // A gateway that no address leads to: the pair was there already.
+        // An unreachable gateway fails after the veth pair was created.
         let mut bad_gateway = endpoint;
         bad_gateway.gateway = Ipv4Addr::new(203, 0, 113, 1);
         let error = connect(&bad_gateway).unwrap_err();
@@ -207,7 +207,7 @@ fn creates_namespaces_concurrently() {
     });
 }
 
-/// The port of the last owner is still there when the next one has its address, and says nothing.
+/// The previous owner's bridge port still exists when the address is reused, and the new owner sends no packets first.
 #[test]
 fn reused_address_reaches_new_container() {
     in_host_netns(|| {

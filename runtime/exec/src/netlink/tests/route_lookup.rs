@@ -1,4 +1,4 @@
-//! Which way an address is reached.
+//! Tests for classifying the route to an address.
 
 use std::net::Ipv4Addr;
 
@@ -30,7 +30,7 @@ fn default_route_does_not_count_as_specific_route() {
         let gateway = Ipv4Addr::new(172, 29, 0, 9);
         socket.request(route::default_route(gateway, index)).unwrap();
         assert_eq!(routes_to(&addresses).unwrap(), before);
-        // As `ip route add 172.24.0.0/16 via 172.29.0.9` does it.
+        // Equivalent to `ip route add 172.24.0.0/16 via 172.29.0.9`.
         let fixed = [2, 16, 0, 0, 254, 3, 0, 1, 0, 0, 0, 0];
         let route = Message::new(route::RTM_NEWROUTE, route::NLM_F_CREATE)
             .fixed(&fixed)

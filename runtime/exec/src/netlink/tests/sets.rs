@@ -1,4 +1,4 @@
-//! Networks as elements of sets, and what is known of the host's subnets.
+//! Tests for networks as nftables set elements, and for the host subnet cache.
 
 use std::net::Ipv4Addr;
 
@@ -7,7 +7,7 @@ use super::firewall::run_command;
 use super::{BridgeConfig, TABLE, in_host_netns, nft};
 use crate::nft::NetworkConfig;
 
-/// Of all kinds, and of two lengths in each family.
+/// Generates networks of every kind, with two prefix lengths per IP family.
 fn network(number: u16) -> NetworkConfig {
     let ipv6 = (
         [0xfd00, number, 0, 0, 0, 0, 0, 1].into(),
@@ -26,7 +26,7 @@ fn network(number: u16) -> NetworkConfig {
     }
 }
 
-/// The words of the table as `nft` prints it, in an order that does not depend on that of sets and elements.
+/// The tokens of `nft list table`, sorted so that the order of sets and elements does not matter.
 fn listed() -> Vec<String> {
     let table = run_command("nft", &format!("list table inet {TABLE}"));
     let tokens = table
@@ -50,7 +50,10 @@ fn a_thousand_networks_need_no_more_rules_than_ten() {
         let one_by_one = listed();
         nft::remove_table(TABLE).unwrap();
         nft::ensure_networks(TABLE, &networks).unwrap();
-        assert!(listed() == one_by_one, "all at once is the same");
+        assert!(
+            listed() == one_by_one,
+            "adding all networks at once gives the same table"
+        );
         nft::ensure_networks(TABLE, &networks[..999]).unwrap();
         assert!(
             !listed().contains(&"\"br-999\"".to_owned()) && one_by_one.contains(&"\"br-999\"".to_owned())

@@ -1,4 +1,4 @@
-//! What the front's filter lets through.
+//! Tests for the API front-end's seccomp filter.
 
 use super::*;
 
@@ -38,7 +38,7 @@ fn frontend_filter_restricts_syscall_arguments() {
     assert_eq!(call("mmap", &[0, 4096, 3]), Verdict::Allow);
     assert_eq!(call("mmap", &[0, 4096, 7]), DENIED);
     assert_eq!(call("mprotect", &[0, 4096, 5]), DENIED);
-    // Pairs of streams that nobody waits on.
+    // Only non-blocking Unix stream socket pairs are allowed.
     assert_eq!(call("socketpair", &[1, 0x8_0801]), Verdict::Allow);
     for (domain, kind) in [
         (1, 0x8_0001),
@@ -51,11 +51,11 @@ fn frontend_filter_restricts_syscall_arguments() {
     assert_eq!(call("sendto", &[3, 1, 1, 0, 0]), Verdict::Allow);
     assert_eq!(call("sendto", &[3, 1, 1, 0, 1]), DENIED);
     assert_eq!(call("setsockopt", &[3, 6, 1]), Verdict::Allow);
-    // Programs for the kernel, as options of a socket.
+    // Socket options that attach BPF programs are denied.
     for option in [26, 50, 52] {
         assert_eq!(call("setsockopt", &[3, 1, option]), DENIED, "{option}");
     }
-    // Whether there was an error, but no handle of the process on the other side.
+    // `SO_ERROR` is allowed, but `SO_PEERPIDFD` is not.
     assert_eq!(call("getsockopt", &[3, 1, 4]), Verdict::Allow);
     assert_eq!(call("getsockopt", &[3, 1, 77]), DENIED);
     assert_eq!(call("fcntl", &[3, 1030]), Verdict::Allow);

@@ -1,32 +1,33 @@
-//! The head of a plain request. The grammar is narrower than HTTP's on purpose: what is not certainly plain is somebody
-//! else's, so nothing can be understood here in another way than by a complete parser.
+//! Request head parser for the fast path. It deliberately accepts a strict subset of HTTP and leaves anything
+//! doubtful to hyper, so the two parsers cannot disagree.
 
 use http::Method;
 
-/// More headers than this, and the request is not plain.
+/// Requests with more headers go to hyper.
 const MAX_HEADERS: usize = 32;
 
-/// A plain request: HTTP/1.1 to `/v2/keys` with one `Host`, without an encoding, an upgrade, an expectation or credentials.
+/// A fast-path request: HTTP/1.1 to `/v2/keys` with one `Host` header, and no `Transfer-Encoding`, `Upgrade`,
+/// `Expect` or credentials.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct RequestHead<'a> {
     pub(crate) method: Method,
     pub(crate) path: &'a str,
     pub(crate) query: &'a [u8],
     pub(crate) content_type: Option<&'a [u8]>,
-    /// Bytes of the body, which follows.
+    /// Body length in bytes.
     pub(crate) body_length: usize,
-    /// Bytes of the head.
+    /// Length of the request line and headers in bytes.
     pub(crate) length: usize,
 }
 
-/// What bytes begin with.
+/// The result of parsing a request head.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Parsed<'a> {
-    /// The head of a plain request.
+    /// The complete head of a fast-path request.
     Complete(RequestHead<'a>),
-    /// What may become one.
+    /// More bytes are needed.
     Partial,
-    /// What will not.
+    /// Not eligible for the fast path.
     Other,
 }
 
@@ -38,7 +39,7 @@ const METHODS: [(&[u8], Method); 4] = [
 ];
 const PREFIX: &[u8] = b"/v2/keys";
 
-/// Reads a head.
+/// Parses the request line and headers.
 pub(crate) fn parse(bytes: &[u8]) -> Parsed<'_> {
     let Some((method, target)) = METHODS.iter().find_map(|(token, method)| {
         let rest = bytes.strip_prefix(*token)?;
@@ -84,14 +85,14 @@ pub(crate) fn parse(bytes: &[u8]) -> Parsed<'_> {
 
 struct NotFastPath;
 
-/// Headers that may come once.
+/// Tracks headers that must not repeat.
 #[derive(Default)]
 struct SeenHeaders {
     host: bool,
     length: Option<usize>,
 }
 
-/// Reads the headers; gives how many bytes come behind them, or nothing if they are not all there.
+/// Parses the headers. Returns the number of bytes after them, or `None` if they are incomplete.
 fn parse_headers<'a>(mut rest: &'a [u8], head: &mut RequestHead<'a>) -> Result<Option<usize>, NotFastPath> {
     let mut seen = SeenHeaders::default();
     for _ in 0..=MAX_HEADERS {
@@ -129,17 +130,17 @@ fn parse_header<'a>(
     match name.len() {
         4 if is(b"host") && std::mem::replace(&mut seen.host, true) => return Err(NotFastPath),
         2 if is(b"te") => return Err(NotFastPath),
-        // Which pages may read an answer is decided elsewhere, too.
+        // CORS is handled on the hyper path.
         6 if is(b"expect") || is(b"origin") => return Err(NotFastPath),
         7 if is(b"upgrade") || is(b"trailer") => return Err(NotFastPath),
         10 if is(b"connection") && !value.eq_ignore_ascii_case(b"keep-alive") => return Err(NotFastPath),
-        // What credentials mean is decided where all requests with credentials go.
+        // Authentication is handled on the hyper path.
         13 if is(b"authorization") => return Err(NotFastPath),
         15 if is(b"berth-hosts-key") => return Err(NotFastPath),
         17 if is(b"transfer-encoding") => return Err(NotFastPath),
         12 if is(b"content-type") && head.content_type.replace(value).is_some() => return Err(NotFastPath),
         14 if is(b"content-length") => {
-            // So many digits cannot overflow; more are no plain request's.
+            // Nine digits cannot overflow; longer values go to hyper.
             let digits = (1..=9).contains(&value.len()) && value.iter().all(u8::is_ascii_digit);
             let number = str::from_utf8(value).ok().and_then(|text| text.parse().ok());
             let number = number.filter(|_| digits).ok_or(NotFastPath)?;
@@ -152,7 +153,7 @@ fn parse_header<'a>(
     Ok(())
 }
 
-/// The bytes of targets that mean the same to everybody.
+/// Request-target bytes that all HTTP parsers treat the same way.
 const SAFE_TARGET_BYTES: [bool; 256] = {
     let mut table = [false; 256];
     let mut letters: &[u8] =

@@ -1,11 +1,11 @@
-//! The log when the disk did not keep its word, or was cut off: never an entry that was not written, never a panic.
+//! WAL recovery after corruption or torn writes: it must never panic or return an entry that was not written.
 
 use super::*;
 use berth_replica::wal::{
     self, HEADER_BYTES, Kind, Record, RecordPosition, Replay, SEGMENT_HEADER_BYTES, WalError,
 };
 
-/// Five durable batches in one segment, and where each of them ends.
+/// Writes five synced batches to one segment and returns their end offsets.
 fn five_batches(scratch: &Scratch) -> Vec<usize> {
     let mut ends = Vec::new();
     scratch.fill(|disk| {
@@ -17,7 +17,7 @@ fn five_batches(scratch: &Scratch) -> Vec<usize> {
     ends
 }
 
-/// The entries in the bytes of segment 1.
+/// Decodes the entries from the bytes of segment 1.
 fn read(bytes: &[u8]) -> Result<Vec<Entry>, WalError> {
     let path = Path::new("segment");
     let seed = wal::check_header(path, 1, bytes)?;
@@ -43,7 +43,7 @@ fn torn_final_write_is_discarded_at_any_offset() {
             let OpenedDisk {
                 mut disk, recovered, ..
             } = scratch.open();
-            // Of the last record only trailing zeros may be missing without harm.
+            // The last record survives only if the lost bytes were all zeros.
             let harmless = intact[cut..ends[4]].iter().all(|byte| *byte == 0) && recovered.entries.len() == 5;
             let kept = if harmless { 5 } else { 4 };
             assert_eq!(recovered.entries, entries(1..=kept, 1), "cut at {cut}");
@@ -103,7 +103,7 @@ fn bit_flips_in_last_segment_never_fabricate_entries() {
                     assert_eq!(
                         found.len(),
                         4,
-                        "only the last batch may be taken for cut off: bit {bit}"
+                        "only the last batch may be treated as torn: bit {bit}"
                     );
                     truncated += 1;
                 } else {
@@ -126,7 +126,7 @@ fn lost_committed_entries_are_detected() {
             .unwrap();
         end = SEGMENT_HEADER_BYTES + usize::try_from(disk.metrics().bytes_written()).unwrap();
     });
-    // The state of a disk that lost the entries of a commit it kept.
+    // Simulate a disk that kept the commit index but lost the committed entries.
     let seed = wal::seed(&fs::read(scratch.segment(1)).unwrap()[..SEGMENT_HEADER_BYTES]);
     let mut bytes = fs::read(scratch.segment(1)).unwrap();
     let mut out = Vec::new();
@@ -152,7 +152,7 @@ fn corruption_in_older_segment_is_reported_with_offset() {
     });
     let intact = fs::read(scratch.segment(1)).unwrap();
     let used = 4096 - intact.iter().rev().take_while(|byte| **byte == 0).count();
-    // The seal's last field, its term, is zeros.
+    // The seal record's last field, the term, is all zeros.
     let used = used.next_multiple_of(8);
     for offset in 0..used {
         let mut bytes = intact.clone();
@@ -163,9 +163,9 @@ fn corruption_in_older_segment_is_reported_with_offset() {
                 path, offset: found, ..
             }) => {
                 assert_eq!(path, scratch.segment(1));
-                assert!(found <= offset as u64, "damage at {offset}, told as {found}");
+                assert!(found <= offset as u64, "damage at {offset}, reported at {found}");
             }
-            // The version in the header.
+            // The corruption hit the header's version field.
             Err(DiskError::Version { .. }) => assert!((8..12).contains(&offset)),
             other => panic!(
                 "damage at {offset}: {:?}",
@@ -251,7 +251,7 @@ fn newer_versions_and_record_kinds_are_rejected() {
         "{result:?}"
     );
 
-    // A record that is right in all but its kind, then one with an unknown flag.
+    // An otherwise valid record with an unknown kind, then one with an unknown flag.
     for (field, value) in [(16, 77), (20, 3)] {
         let mut bytes = intact.clone();
         let offset = ends[3];
@@ -334,7 +334,7 @@ fn well_formed_records_with_random_contents_do_not_panic() {
             wal::write_record(&mut bytes, &any, &position);
         }
         bytes.resize(bytes.len() + 100, random.u8(..));
-        // Whatever it answers, it answers.
+        // Any result is fine as long as it does not panic.
         let _ = read(&bytes).map(|found| found.len());
     }
 }

@@ -1,10 +1,10 @@
-//! A full disk: told in time, nothing lost, and over as soon as there is space again.
+//! Disk-full handling: early detection, no data loss, and recovery once space is freed.
 
 use super::*;
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use std::io::Write as _;
 
-/// A file system of its own, as large as given; it goes with the test.
+/// A tmpfs of the given size, unmounted on drop.
 struct SmallDisk {
     scratch: Scratch,
 }
@@ -14,7 +14,7 @@ impl SmallDisk {
         let scratch = Scratch::new();
         let size = std::ffi::CString::new(format!("size={kib}k")).unwrap();
         mount("tmpfs", &scratch.0, "tmpfs", MountFlags::empty(), size.as_c_str())
-            .expect("these tests mount a tmpfs, which takes root");
+            .expect("these tests mount a tmpfs, which requires root");
         SmallDisk { scratch }
     }
 
@@ -22,7 +22,7 @@ impl SmallDisk {
         self.scratch.0.join("filler")
     }
 
-    /// Takes all space there is.
+    /// Uses up all free space.
     fn fill_up(&self) {
         let mut file = fs::File::options()
             .create(true)
@@ -53,20 +53,20 @@ fn a_full_disk_stops_proposals_and_loses_nothing() {
     wait_until("a spare segment", || scratch.segments() == [1, 2]);
     assert!(free_space.is_available());
     small.fill_up();
-    // The spare segment holds what comes until it is told that there is no more.
+    // The spare segment absorbs writes until the full disk is reported.
     let mut last = 1;
     while scratch.segments() == [1, 2] && last < 80 {
         last += 1;
         persist(&mut disk, entries(last..=last, 1));
     }
-    wait_until("no room is told", || !free_space.is_available());
-    // Renewals go on for a while.
+    wait_until("disk reported full", || !free_space.is_available());
+    // Reserve space remains for renewals.
     assert!(disk.has_reserve());
     while disk.has_reserve() {
         last += 1;
         persist(&mut disk, entries(last..=last, 1));
     }
-    // What was under way then still fits.
+    // Writes that were already in flight still fit.
     disk.persist(&batch(Vec::new(), Some(hard_state(1, 3, last))))
         .unwrap();
     drop(disk);
@@ -77,9 +77,11 @@ fn a_full_disk_stops_proposals_and_loses_nothing() {
     assert_eq!(recovered.entries, entries(1..=last, 1));
     assert_eq!(recovered.hard_state, hard_state(1, 3, last));
     let free_space = disk.free_space();
-    wait_until("no room is told after a start", || !free_space.is_available());
+    wait_until("disk reported full after a restart", || {
+        !free_space.is_available()
+    });
     small.free();
-    wait_until("room is told again", || free_space.is_available());
+    wait_until("free space reported again", || free_space.is_available());
     assert!(disk.has_reserve());
     for _ in 0..200 {
         last += 1;
@@ -98,7 +100,7 @@ fn write_waits_for_space_and_resumes() {
     small.fill_up();
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            wait_until("no room is told", || !free_space.is_available());
+            wait_until("disk reported full", || !free_space.is_available());
             small.free();
         });
         for index in 1..=300 {
@@ -147,9 +149,9 @@ fn the_reserve_is_left_free() {
     wait_until("a spare segment", || small.scratch.segments() == [1, 2]);
     assert!(free_space.is_available());
     fs::write(small.filler(), vec![1; 600 << 10]).unwrap();
-    wait_until("no room is told", || !free_space.is_available());
+    wait_until("disk reported full", || !free_space.is_available());
     small.free();
-    wait_until("room is told again", || free_space.is_available());
+    wait_until("free space reported again", || free_space.is_available());
 }
 
 #[test]

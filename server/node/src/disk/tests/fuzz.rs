@@ -1,4 +1,5 @@
-//! Segments and data directories of any bytes: never a panic, never a record that was not written at its place.
+//! Fuzz tests for segments and data directories: recovery must never panic or return a record that was not
+//! written at that offset.
 
 use super::*;
 use crate::mutate::{Mutator, Naming, Noise, ROUNDS, corpus, rounds};
@@ -7,10 +8,10 @@ use berth_replica::wal::{
     self, HEADER_BYTES, Kind, Record, RecordPosition, Replay, SEGMENT_HEADER_BYTES, WalError,
 };
 
-/// Data directories that are damaged and opened; each costs some file system calls.
+/// Number of corrupted data directories to open; each costs several filesystem calls.
 const DIRECTORY_ROUNDS: u64 = 400;
 
-/// What a record says, without its place.
+/// A record's kind, index, term and data, without its offset.
 type RecordContent = (Kind, u64, u64, Vec<u8>);
 
 fn record_content(record: &Record) -> RecordContent {
@@ -26,7 +27,7 @@ fn entry_record(entry: &Entry) -> Record {
     }
 }
 
-/// Batches of a segment: entries that replace others, a mark, hard states, a seal if there is to be one.
+/// Sample batches for a segment: overwritten entries, a snapshot marker, hard states, and optionally a seal record.
 fn batches(sealed: bool) -> Vec<Vec<Record>> {
     let of = |entries: Vec<Entry>| entries.iter().map(entry_record).collect::<Vec<_>>();
     let mut batches = vec![
@@ -46,7 +47,7 @@ fn batches(sealed: bool) -> Vec<Vec<Record>> {
     batches
 }
 
-/// The bytes of a segment in which each batch was durable before the next.
+/// Encodes a segment as if each batch was synced before the next.
 fn encode_segment(salt: u64, batches: &[Vec<Record>], zeros: usize) -> Vec<u8> {
     let mut bytes = wal::header(1, salt).to_vec();
     let seed = wal::seed(&bytes);
@@ -66,7 +67,7 @@ fn encode_segment(salt: u64, batches: &[Vec<Record>], zeros: usize) -> Vec<u8> {
     bytes
 }
 
-/// All that is read of a segment, and what it amounts to.
+/// Returns a segment's records and the result of replaying them.
 fn scan(bytes: &[u8]) -> Result<(Vec<RecordContent>, Replay), WalError> {
     let path = Path::new("segment");
     let seed = wal::check_header(path, 1, bytes)?;
@@ -80,7 +81,7 @@ fn scan(bytes: &[u8]) -> Result<(Vec<RecordContent>, Replay), WalError> {
     Ok((contents.collect(), replay))
 }
 
-/// Segments by their headers, with what was written to them.
+/// Sample segments with distinct headers, paired with their records.
 fn sample_segments() -> Vec<(Vec<u8>, Vec<RecordContent>)> {
     [(7, false, 64), (8, true, 0), (9, true, 40)]
         .map(|(salt, sealed, zeros)| {
@@ -100,7 +101,7 @@ fn corpus_segments_still_decode() {
             let known = sample_segments()
                 .into_iter()
                 .find(|(segment, _)| segment[..SEGMENT_HEADER_BYTES] == bytes[..SEGMENT_HEADER_BYTES]);
-            let (_, records) = known.unwrap_or_else(|| panic!("{name} is no segment that is known"));
+            let (_, records) = known.unwrap_or_else(|| panic!("{name} is not a known segment"));
             let torn = name.starts_with("torn");
             assert!(
                 records.starts_with(&found) && torn == (found.len() < records.len()),
@@ -126,7 +127,7 @@ fn mutated_segments_never_fabricate_records() {
         let mut same = known
             .iter()
             .filter(|(bytes, _)| bytes[..SEGMENT_HEADER_BYTES] == input[..SEGMENT_HEADER_BYTES]);
-        let (_, records) = same.next().expect("a header that nobody wrote was taken");
+        let (_, records) = same.next().expect("accepted a header that was never written");
         assert!(records.starts_with(&found), "{found:?}");
         assert!(
             replay
@@ -140,11 +141,11 @@ fn mutated_segments_never_fabricate_records() {
             shorter += 1;
         }
     }
-    println!("{intact} whole, {shorter} taken for cut off");
+    println!("{intact} intact, {shorter} treated as torn");
     assert!(intact > 0 && shorter > 0);
 }
 
-/// Makes both checksums of the record at a place right again.
+/// Recomputes both checksums of the record at offset `at`.
 fn fix_checksums(bytes: &mut [u8], seed: u32, at: usize, length: usize) {
     let position = u32::try_from(at).unwrap().to_le_bytes();
     let head = crc32c::crc32c_append(seed, &position);
@@ -195,11 +196,11 @@ fn corrupt_records_with_valid_checksums_are_handled_safely() {
                     .all(|pair| pair[0].index + 1 == pair[1].index)
             );
             let snapshot = mark(rng.next() % 12, rng.next() % 4);
-            // Whether it fits is the answer; that there is one is what counts here.
+            // The snapshot may or may not match the log; this only checks for panics.
             drop(replay.suffix_after(Some(&snapshot).filter(|_| rng.once_in(2))));
         }
     }
-    assert!(accepted > rounds(ROUNDS) / 100, "only {accepted} were taken");
+    assert!(accepted > rounds(ROUNDS) / 100, "only {accepted} were accepted");
 }
 
 fn all_files(dir: &Path) -> Vec<PathBuf> {
@@ -216,7 +217,7 @@ fn all_files(dir: &Path) -> Vec<PathBuf> {
     files
 }
 
-/// Damages one file in one way; gives what it was before.
+/// Randomly corrupts one file, and returns its path and original content.
 fn corrupt_random_file(rng: &mut Noise, files: &[PathBuf]) -> (PathBuf, Vec<u8>) {
     let path = rng.pick(files).clone();
     let before = fs::read(&path).unwrap();
@@ -230,7 +231,7 @@ fn corrupt_random_file(rng: &mut Noise, files: &[PathBuf]) -> (PathBuf, Vec<u8>)
         }
         _ if !bytes.is_empty() => {
             for _ in 0..=rng.below(3) {
-                // Most of a segment is zeros behind its records.
+                // Target the start of the file: a segment is mostly zeros after its records.
                 let at = rng.below(bytes.len().min(700));
                 bytes[at] ^= 1 << rng.below(8);
             }

@@ -1,4 +1,4 @@
-//! The log when all goes well: what is written is there after opening again.
+//! WAL tests without faults: written data is recovered after reopening.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! SavedSnapshots: published whole, checked before use, two of them kept together with the log they need.
+//! Saved snapshots: published atomically, verified before use, and the newest two retained with the log they need.
 
 use super::*;
 use berth_replica::wal::SavedSnapshots as _;
@@ -15,7 +15,7 @@ fn received_snapshot(mark: SnapshotMeta, store: Store, entries: Vec<Entry>, stat
     }
 }
 
-/// 300 entries in many segments, snapshots at 100 and 200, the log compacted as far as it may be.
+/// Writes 300 entries across many segments, snapshots at 100 and 200, and compacts as far as allowed.
 fn two_snapshots(scratch: &Scratch) {
     scratch.fill(|disk| {
         for index in 1..=300 {
@@ -70,7 +70,7 @@ fn snapshot_is_recovered_with_later_entries() {
 fn large_and_empty_snapshots_are_recovered() {
     let scratch = Scratch::new();
     let mut large = store(2000);
-    // With their events, too much to be checked by a second copy.
+    // Together with their events, these values make the snapshot too large to verify by restoring it.
     for number in 0..5 {
         let put = Put::file(Key::parse(format!("/large{number}")).unwrap(), vec![3; 1 << 20]);
         large.apply(&Kind::Set(put).into()).unwrap();
@@ -91,7 +91,7 @@ fn large_and_empty_snapshots_are_recovered() {
 fn very_large_state_uses_file_format_without_v3() {
     let scratch = Scratch::new();
     let mut large = Store::new();
-    // Each stands in its key and in its event.
+    // Each value is stored twice: under its key and in its event.
     for number in 0..33 {
         let put = Put::file(Key::parse(format!("/large{number}")).unwrap(), vec![3; 1 << 20]);
         large.apply(&Kind::Set(put).into()).unwrap();
@@ -137,7 +137,7 @@ fn compaction_keeps_entries_needed_by_older_snapshot() {
         check_snapshot(&recovered, 100);
         assert_eq!(recovered.entries, entries(101..=300, 1));
     }
-    // The damaged one counts no longer, so the good one stays when another is saved.
+    // The corrupt snapshot no longer counts toward retention, so the valid one survives the next save.
     scratch.fill(|disk| {
         save(disk, &mark(300, 1), &store(300));
         disk.compact(300).unwrap();
@@ -223,7 +223,7 @@ fn corruption_anywhere_in_snapshot_is_detected() {
         fs::write(&path, intact).unwrap();
     }
     assert_eq!(snapshots.load((50, 1)).unwrap().1.digest(), store(50).digest());
-    // As earlier versions leave it.
+    // Older releases write no `level` file.
     fs::remove_file(snapshot.join("level")).unwrap();
     assert_eq!(
         snapshots.load((50, 1)).unwrap().0,
@@ -286,7 +286,7 @@ fn received_snapshot_supersedes_earlier_log() {
     assert_eq!(recovered.entries, entries(101..=103, 3));
     assert_eq!(recovered.hard_state, hard_state(3, 2, 100));
 
-    // The log before it cannot stand in for it.
+    // The earlier log cannot substitute for a received snapshot.
     corrupt_database(&scratch, 100);
     assert!(matches!(scratch.try_open(), Err(DiskError::Corrupt { .. })));
 }
@@ -311,7 +311,8 @@ fn received_snapshot_discards_old_entries_after_its_index() {
 
 #[test]
 fn snapshot_without_wal_marker_is_used() {
-    // The process ended between the snapshot and its mark in the log: ahead of the log, and against it.
+    // Crash between saving the snapshot and writing its WAL marker. The snapshot is ahead of the log in one
+    // case and conflicts with it in the other.
     for (last, term) in [(3, 1), (8, 0)] {
         let scratch = Scratch::new();
         scratch.fill(|disk| {
@@ -380,7 +381,8 @@ fn v3_snapshot_uses_file_format_and_falls_back_to_older_snapshot_if_corrupt() {
     check_snapshot(&scratch.open().recovered, 100);
 }
 
-/// Receives states of many shapes, so that no log stands in for them. sled rewrites about one in eight when it reads them.
+/// Installs received snapshots of various sizes, so that recovery cannot fall back to the log. sled rewrites
+/// about one in eight when reading them.
 fn with_many_snapshots(check: impl Fn(&Scratch, &std::path::Path, &Store)) {
     for keys in (20..70).step_by(2) {
         let (scratch, mut state) = (Scratch::new(), store(20 + keys));
@@ -409,7 +411,7 @@ fn loading_a_snapshot_changes_none_of_its_files() {
         assert_eq!(
             names(&scratch.data().join("snapshots")).len(),
             1,
-            "the copy stays"
+            "the temporary copy was not removed"
         );
     });
 }
@@ -440,7 +442,7 @@ fn rewritten_snapshot_is_used_if_newer_one_is_corrupt() {
     let scratch = Scratch::new();
     two_snapshots(&scratch);
     corrupt_database(&scratch, 200);
-    // So it is after the next start: sled's new page table is not in the manifest, and was removed.
+    // Simulate the state after a restart: sled's new page table was not in the manifest and has been removed.
     let database_dir = scratch.snapshot(100, 1).join("image");
     let table = names(&database_dir)
         .into_iter()

@@ -1,4 +1,4 @@
-//! Work beside the log: it loses nothing, whether it rests or hurries.
+//! Background I/O loses no data, whether throttled or not.
 
 use super::*;
 use crate::disk::files;
@@ -24,7 +24,10 @@ fn segment_is_fully_allocated_and_zeroed_even_when_urgent() {
         throttle.write_zeros(&file, &path, 0, LARGE).unwrap();
         let bytes = fs::read(&path).unwrap();
         assert!(bytes.len() as u64 == LARGE && berth_replica::wal::is_blank(&bytes));
-        assert!(file.metadata().unwrap().blocks() * 512 >= LARGE, "it has holes");
+        assert!(
+            file.metadata().unwrap().blocks() * 512 >= LARGE,
+            "the segment is sparse"
+        );
     }
 }
 

@@ -1,4 +1,4 @@
-//! `/v2/auth`: users, roles, and the switch.
+//! `/v2/auth`: users, roles, and enabling or disabling auth.
 
 use super::documents::{self, Document, InvalidJson};
 use super::passwords::MAX_PASSWORD_BYTES;
@@ -19,10 +19,10 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The largest document; a larger one is 413. It has room for some thousand patterns.
+/// Request body size limit, enough for a few thousand patterns. Larger bodies get a 413.
 const MAX_BODY_BYTES: usize = 256 << 10;
 
-/// For the body of a request; a slower one is refused.
+/// Timeout for reading the request body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The list repeats a role for each of its users, so the limit on stored users and roles does not bound it.
@@ -31,7 +31,7 @@ const MAX_USER_LIST_BYTES: usize = 16 << 20;
 const USERS: &[u8] = b"/v2/auth/users";
 const ROLES: &[u8] = b"/v2/auth/roles";
 
-/// What an answer consists of.
+/// A status code and optional JSON body.
 struct Reply {
     status: StatusCode,
     document: Option<Document>,
@@ -53,23 +53,23 @@ impl Reply {
     }
 }
 
-/// What the rest of a path names.
+/// Whether a path refers to the collection or to one named item.
 enum Target {
     All,
     One(String),
 }
 
-/// The list of users, or one of them.
+/// Handles `/v2/auth/users` and `/v2/auth/users/{name}`.
 pub(crate) async fn users(State(app): State<Arc<App>>, request: Request) -> Response {
     serve(&app, request, USERS, user).await
 }
 
-/// The list of roles, or one of them.
+/// Handles `/v2/auth/roles` and `/v2/auth/roles/{name}`.
 pub(crate) async fn roles(State(app): State<Arc<App>>, request: Request) -> Response {
     serve(&app, request, ROLES, role).await
 }
 
-/// The switch. Everybody may look at it.
+/// Handles `/v2/auth/enable`. GET needs no credentials.
 pub(crate) async fn enable(State(app): State<Arc<App>>, request: Request) -> Response {
     if let Err(error) = allow(request.method(), "GET,PUT,DELETE") {
         return error_response(&app, error, false);
@@ -93,7 +93,7 @@ pub(crate) async fn enable(State(app): State<Arc<App>>, request: Request) -> Res
     finish(&app, apply_change(&app, change).await, Reservation::Free)
 }
 
-/// What is the same for users and roles: the method and the path are looked at, then the credentials, then the document.
+/// Common handling for users and roles: validates the path and method, then the credentials, then the body.
 async fn serve<F>(app: &App, request: Request, prefix: &[u8], handler: F) -> Response
 where
     F: AsyncFnOnce(&App, String, Request) -> Result<Reply, RouteError>,
@@ -166,7 +166,7 @@ fn target(request: &Request, prefix: &[u8]) -> Result<Target, RouteError> {
     Ok(Target::One(String::from_utf8_lossy(name).into_owned()))
 }
 
-/// Roles that are not there are left out.
+/// Lists all users, omitting roles that do not exist.
 fn all_users(auth: &Auth) -> Result<Reply, RouteError> {
     let with_roles = auth.effective_users().map(|user| {
         let names = user.roles.iter().flatten();
@@ -294,7 +294,7 @@ async fn put_role(app: &App, name: String, request: Request) -> Result<Reply, Ro
     apply_change(app, change).await
 }
 
-/// Makes a change, on all members.
+/// Proposes an auth change through Raft and builds the response.
 async fn apply_change(app: &App, change: AuthChange) -> Result<Reply, RouteError> {
     let failed = |failure: KeysError| RouteError::Failed(failure);
     let proposed = app.handle.propose(Kind::Auth(change)).await;
@@ -320,7 +320,7 @@ async fn apply_change(app: &App, change: AuthChange) -> Result<Reply, RouteError
     })
 }
 
-/// The body of a request, whatever it is said to be.
+/// Reads the request body, ignoring `Content-Type`.
 async fn body(request: Request) -> Result<Bytes, RouteError> {
     let read = axum::body::to_bytes(request.into_body(), MAX_BODY_BYTES);
     match tokio::time::timeout(BODY_TIMEOUT, read).await {
@@ -354,7 +354,7 @@ fn finish(app: &App, reply: Result<Reply, RouteError>, reservation: Reservation)
     response
 }
 
-/// A refusal; it names the cluster if the request got past the credentials.
+/// Builds an error response. It includes the cluster ID if the request passed authentication.
 fn error_response(app: &App, error: RouteError, with_cluster_id: bool) -> Response {
     let mut response = axum::response::IntoResponse::into_response(error);
     if with_cluster_id {

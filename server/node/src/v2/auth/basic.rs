@@ -1,13 +1,13 @@
-//! HTTP's Basic credentials, read as Go reads them.
+//! HTTP Basic auth parsing, compatible with Go.
 
 use http::{HeaderMap, HeaderValue, header};
 
-/// What a request shows.
+/// The parsed `Authorization` header.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum BasicAuth {
     /// No header, or an empty one.
     Absent,
-    /// One that names nobody.
+    /// The header is not valid Basic auth.
     Malformed,
     /// A name and a password.
     Pair { name: Vec<u8>, password: Vec<u8> },
@@ -15,7 +15,7 @@ pub(super) enum BasicAuth {
 
 const SCHEME: &[u8] = b"Basic ";
 
-/// Reads the first header; the size of heads bounds it.
+/// Parses the first `Authorization` header, whose length is bounded by the header size limit.
 pub(super) fn read(headers: &HeaderMap) -> BasicAuth {
     let value = headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes);
     let Some(value) = value.filter(|value| !value.is_empty()) else {
@@ -37,7 +37,7 @@ pub(super) fn read(headers: &HeaderMap) -> BasicAuth {
     }
 }
 
-/// Base 64 with the usual letters and padding, and nothing else.
+/// Decodes strict base64: standard alphabet, padding required.
 fn decode(code: &[u8]) -> Option<Vec<u8>> {
     let (groups, []) = code.as_chunks::<4>() else {
         return None;

@@ -1,10 +1,10 @@
-//! The documents of users and roles: what requests say, read by the rules of Go's decoder, and what answers show.
+//! JSON for users and roles: request decoding compatible with Go's `encoding/json`, and response encoding.
 
 use crate::json;
 use berth_store::{Permissions, Role, User};
 use serde_json::{Deserializer, Map, Value};
 
-/// What a PUT to a user says.
+/// The body of `PUT /v2/auth/users/{name}`.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct UserRequest {
     pub(super) user: String,
@@ -14,7 +14,7 @@ pub(super) struct UserRequest {
     pub(super) revoke: Vec<String>,
 }
 
-/// What a PUT to a role says.
+/// The body of `PUT /v2/auth/roles/{name}`.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct RoleRequest {
     pub(super) role: String,
@@ -23,7 +23,7 @@ pub(super) struct RoleRequest {
     pub(super) revoke: Option<Permissions>,
 }
 
-/// The document is none, or has a value of another type.
+/// The body is not valid JSON, or a field has the wrong type.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct InvalidJson;
 
@@ -48,8 +48,8 @@ pub(super) fn role_request(body: &[u8]) -> Result<RoleRequest, InvalidJson> {
     })
 }
 
-/// The first document of a body; what comes behind it does not matter, and `null` has no fields. The depth is bounded by
-/// serde's decoder, the size by the body's.
+/// Parses the first JSON value, ignoring trailing data; `null` yields no fields. serde limits the nesting
+/// depth, and the body limit the size.
 fn first_document(body: &[u8]) -> Result<Map<String, Value>, InvalidJson> {
     let mut documents = Deserializer::from_slice(body).into_iter::<Value>();
     match documents.next() {
@@ -59,8 +59,7 @@ fn first_document(body: &[u8]) -> Result<Map<String, Value>, InvalidJson> {
     }
 }
 
-/// The value of a field. Names match in any case; of several the one that is written as here counts. `null` is as if it
-/// were not there.
+/// Looks up a field case-insensitively, preferring an exact match. `null` counts as absent.
 fn field<'a>(fields: &'a Map<String, Value>, name: &str) -> Option<&'a Value> {
     let same = || fields.iter().find(|(given, _)| given.eq_ignore_ascii_case(name));
     let value = fields.get(name).or_else(|| same().map(|(_, value)| value));
@@ -100,11 +99,11 @@ fn permissions(fields: &Map<String, Value>, name: &str) -> Result<Option<Permiss
     }))
 }
 
-/// A document of this API, which ends with a newline.
+/// A JSON response body of the auth API, with a trailing newline.
 pub(super) struct Document(Vec<u8>);
 
 impl Document {
-    /// The user as a change leaves it: the roles by their names.
+    /// The response to a user change, listing roles by name only.
     pub(super) fn changed_user(user: &User) -> Document {
         let mut out = b"{\"user\":".to_vec();
         json::text(&mut out, user.name.as_bytes());
@@ -113,14 +112,14 @@ impl Document {
         Document::close_object(out)
     }
 
-    /// A user with its roles in full.
+    /// A user with full role details.
     pub(super) fn user(name: &str, roles: &[Role]) -> Document {
         let mut out = Vec::new();
         write_user(&mut out, name, roles);
         Document::finish(out)
     }
 
-    /// All users with their roles in full.
+    /// All users with full role details.
     pub(super) fn users(
         users: impl Iterator<Item = (String, Vec<Role>)>,
         max_bytes: usize,
@@ -192,7 +191,7 @@ fn write_role(out: &mut Vec<u8>, role: &Role) {
     out.extend_from_slice(b"}}}");
 }
 
-/// A list that never was filled is `null`.
+/// Writes a string array, or `null` for an unset list.
 fn write_list(out: &mut Vec<u8>, list: Option<&[String]>) {
     match list {
         Some([]) => out.extend_from_slice(b"[]"),
@@ -201,7 +200,7 @@ fn write_list(out: &mut Vec<u8>, list: Option<&[String]>) {
     }
 }
 
-/// Without anything in it the list is `null`, too.
+/// Writes an array, or `null` if it is empty.
 fn write_all<T>(out: &mut Vec<u8>, list: &[T], write: impl Fn(&mut Vec<u8>, &T)) {
     if list.is_empty() {
         out.extend_from_slice(b"null");

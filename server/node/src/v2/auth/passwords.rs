@@ -1,8 +1,7 @@
-//! Hashes of passwords: made and checked on threads of their own, few at a time, and remembered once they were right.
+//! Password hashing and verification on the blocking pool, with limited concurrency and a cache of successful checks.
 //!
-//! bcrypt is slow on purpose. A request whose name and password were right before, and whose user has the same hash still,
-//! is let in by a cheap lookup; a change of the password makes the lookup fail, since the hash is a part of what is looked
-//! up. A name that is nobody's costs as much as a wrong password.
+//! bcrypt is deliberately slow, so verified credentials are cached. The cache key includes the stored hash,
+//! so a password change invalidates it. An unknown user takes as long to reject as a wrong password.
 
 use crate::handle::AdmissionError;
 use crate::v2::error::KeysError;
@@ -12,22 +11,22 @@ use std::collections::{HashSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// bcrypt's cost: that of etcd, 2^10 rounds.
+/// The bcrypt cost, as in etcd: 2^10 rounds.
 const BCRYPT_COST: u32 = 10;
 
-/// The longest password: of what is longer, bcrypt would see only the beginning. Nobody gets a longer one, and none is right.
+/// bcrypt ignores input beyond this length, so longer passwords can neither be set nor authenticate.
 pub(crate) const MAX_PASSWORD_BYTES: usize = 72;
 
-/// Right pairs that are remembered; the oldest is forgotten, and costs a hash when it comes again.
+/// Capacity of the verified-credentials cache, with FIFO eviction.
 const CACHE_CAPACITY: usize = 1_024;
 
-/// Requests that wait for a hash; another one is refused with 503. With one thread the last waits for about half a minute.
+/// Maximum requests queued for hashing; further ones get a 503. With one thread, the last waits about 30 s.
 const MAX_WAITING: usize = 512;
 
-/// The salt and hash that the password of an unknown user is compared with.
+/// Salt and hash checked for unknown users, to keep the timing uniform.
 const DUMMY_HASH: &str = "N9qo8uLOickgx2ZMRZoMyeIjZAgcfl7p92ldGxad68LJZdL17lhWy";
 
-/// [`BCRYPT_COST`], or less by a hidden setting for tests.
+/// [`BCRYPT_COST`], unless a test overrides it through the environment.
 fn cost() -> u32 {
     static CHOSEN: std::sync::LazyLock<u32> = std::sync::LazyLock::new(|| {
         let hidden = std::env::var("BERTH_TEST_BCRYPT_COST").ok();
@@ -46,15 +45,15 @@ fn cost() -> u32 {
 
 /// Checks and hashes passwords.
 pub(crate) struct Passwords {
-    /// Without it nobody can tell passwords from the fingerprints that are remembered. None, and nothing is remembered.
+    /// Random key that prevents recovering passwords from cached fingerprints. `None` disables the cache.
     secret: Option<[u8; 32]>,
     verified: Mutex<VerifiedPasswords>,
     hashers: Arc<Semaphore>,
     queue_slots: Arc<Semaphore>,
 }
 
-/// What a hash takes. It goes to the thread that hashes: a client that leaves does not end the hash, and must not make room
-/// for another one before its end.
+/// The queue and hasher permits. They move to the hashing thread, because a client disconnect does not cancel
+/// the hash and must not free its slot early.
 type HashPermits = (OwnedSemaphorePermit, OwnedSemaphorePermit);
 
 #[derive(Default)]
@@ -70,11 +69,11 @@ impl std::fmt::Debug for Passwords {
 }
 
 impl Passwords {
-    /// Half of the processors may hash at a time, so that the rest has the others.
+    /// Limits concurrent hashing to half of the CPUs.
     pub(crate) fn new() -> Passwords {
         let processors = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
         let mut secret = [0; 32];
-        // The system always has so few random bytes.
+        // `getrandom` never returns a short read for so few bytes.
         let filled = getrandom(&mut secret, GetRandomFlags::empty());
         let secret = matches!(filled, Ok(bytes) if bytes == secret.len()).then_some(secret);
         if secret.is_none() {
@@ -95,11 +94,11 @@ impl Passwords {
             bcrypt::hash(truncate(password.as_bytes()), cost())
         })
         .await?;
-        // Without random bytes there is no salt.
+        // Hashing fails only if no random salt can be generated.
         hash.map_err(|_| KeysError::Rejected(AdmissionError::Stopped))
     }
 
-    /// Whether a password is the one with this hash. Without a hash it never is, and takes as long.
+    /// Verifies a password against a hash. With no hash it returns false, after the same amount of time.
     pub(crate) async fn check(
         &self,
         name: &[u8],
@@ -114,7 +113,7 @@ impl Passwords {
         let short = password.len() <= MAX_PASSWORD_BYTES;
         let candidate = truncate(password).to_vec();
         let permits = self.acquire_permits().await?;
-        // Another request with the same pair may have been first.
+        // A concurrent request may have verified the same credentials meanwhile.
         if fingerprint.is_some_and(|fingerprint| self.is_cached(&fingerprint)) {
             return Ok(true);
         }
@@ -129,7 +128,7 @@ impl Passwords {
         Ok(is_valid)
     }
 
-    /// A place among those that wait, and then a hasher.
+    /// Takes a queue slot, then waits for a hasher permit.
     async fn acquire_permits(&self) -> Result<HashPermits, KeysError> {
         let slot = Arc::clone(&self.queue_slots).try_acquire_owned();
         let slot = slot.map_err(|_| KeysError::Rejected(AdmissionError::Overloaded))?;
@@ -146,7 +145,7 @@ impl Passwords {
         self.verified().fingerprints.contains(fingerprint)
     }
 
-    /// Tells pairs apart, and the hashes that they were right for.
+    /// The cache key: a keyed digest of user name, password and stored hash.
     fn fingerprint(&self, name: &[u8], password: &[u8], hash: &str) -> Option<[u8; 32]> {
         let mut digest = Sha256::new();
         digest.update(self.secret?);

@@ -1,4 +1,4 @@
-//! Credentials, documents and passwords: by example, and with bytes that nobody meant.
+//! Example-based and fuzz tests for credentials, auth JSON and passwords.
 
 use super::Passwords;
 use super::basic::{BasicAuth, read};
@@ -101,7 +101,7 @@ fn json_decoding_matches_go() {
     ] {
         assert!(role(bad).is_err(), "{bad}");
     }
-    assert!(user(&("[".repeat(200_000))).is_err(), "depth has a bound");
+    assert!(user(&("[".repeat(200_000))).is_err(), "nesting depth is limited");
 }
 
 #[test]
@@ -186,7 +186,7 @@ async fn password_verifies_only_against_its_own_hash() {
     assert!(hash.starts_with("$2") && hash.len() == 60);
     for (password, hash, expected) in [
         ("pw", Some(&hash), true),
-        // Remembered, and asked for again.
+        // A cache hit.
         ("pw", Some(&hash), true),
         ("pw", Some(&other), false),
         ("PW", Some(&hash), false),

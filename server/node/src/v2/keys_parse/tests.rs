@@ -1,9 +1,9 @@
-//! Tables: request to what it asks for, request to what is wrong with it.
+//! Table-driven tests for keys request parsing and its errors.
 
 use super::parse;
 use http::Method;
 
-/// `METHOD PATH?QUERY [BODY]` as what was understood, or code and cause.
+/// Parses `METHOD PATH?QUERY [BODY]` and returns the request's debug output, or the error code and cause.
 fn parse_line(line: &str) -> String {
     let mut parts = line.splitn(3, ' ');
     let method: Method = parts.next().unwrap().parse().unwrap();

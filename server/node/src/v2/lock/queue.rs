@@ -1,5 +1,5 @@
-//! The queue of a lock: in-order keys below `/_etcd/mod/lock/NAME`, of which the first holds it. Who waits watches the place
-//! before its own, so that one waiter wakes when a place goes, and not all.
+//! A lock's wait queue: in-order keys under `/_etcd/mod/lock/NAME`, the first of which holds the lock. Each
+//! waiter watches its predecessor, which avoids a thundering herd.
 
 use crate::handle::{AdmissionError, Handle};
 use crate::requests::{WatchReceiver, WatchRequest, WatchResponse};
@@ -9,13 +9,13 @@ use berth_store::{Key, Kind, Put, StoreError, Value, View, code};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Where the locks are kept.
+/// The key prefix of all locks.
 const LOCKS_PREFIX: &[u8] = b"/_etcd/mod/lock/";
 
-/// The value of a place that was taken without one.
+/// Placeholder stored when a lock is acquired without a value.
 const NO_VALUE: &[u8] = b"-";
 
-/// What the store names in-order keys by.
+/// Number of digits in an in-order key name.
 const NAME_DIGITS: usize = 20;
 
 /// The queue of one lock.
@@ -24,7 +24,7 @@ pub(crate) struct Queue<'a> {
     directory: Key,
 }
 
-/// A place in a queue.
+/// An entry in a lock's queue: the holder or a waiter.
 #[derive(Clone, Debug)]
 pub(crate) struct QueueEntry {
     key: Key,
@@ -32,32 +32,32 @@ pub(crate) struct QueueEntry {
     value: Value,
 }
 
-/// Which place is meant.
+/// Selects a queue entry.
 pub(crate) enum EntrySelector {
-    /// The one with this index, as text.
+    /// The entry with this index, given as text.
     Index(Vec<u8>),
-    /// The first with this value.
+    /// The first entry with this value.
     Value(Value),
 }
 
 /// A request for a lock.
 pub(crate) struct LockRequest {
-    /// What to name the place by; may be empty. A place with the same value is the same waiter's.
+    /// Identifies the waiter; may be empty. An existing entry with the same value is reused.
     pub(crate) value: Value,
-    /// Seconds that the lock is held without being renewed; 0 is for ever.
+    /// The lock's TTL in seconds; 0 means no expiry.
     pub(crate) ttl: u64,
     /// How long to wait at most.
     pub(crate) timeout: Option<Duration>,
 }
 
-/// The life of a place whose waiter wants to hold the lock for ever, in seconds: while it waits, it is renewed.
+/// TTL of a waiting entry whose lock has no TTL. It is renewed while waiting.
 const DEFAULT_WAITER_TTL_SECS: u64 = 60;
 
-/// What waiting comes to.
+/// The result of waiting for a lock.
 enum WaitOutcome {
     Acquired,
     TimedOut,
-    /// The place is not there any more.
+    /// The queue entry no longer exists.
     Gone,
 }
 
@@ -72,14 +72,14 @@ impl QueueEntry {
     }
 }
 
-/// A place that goes when its waiter does.
+/// Removes a queue entry when its waiter is dropped.
 struct EntryGuard {
     handle: Handle,
     key: Option<Key>,
 }
 
 impl EntryGuard {
-    /// The place stays from now on, to the end of its life.
+    /// Disarms the guard, so that the entry remains until it expires.
     fn keep(mut self) {
         self.key = None;
     }
@@ -93,7 +93,7 @@ impl EntryGuard {
 
 impl Drop for EntryGuard {
     fn drop(&mut self) {
-        // Without a runtime the node is ending, and the place goes at the end of its life.
+        // Without a runtime the node is shutting down, and the entry expires by TTL.
         if let Some(key) = self.key.take()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
@@ -103,11 +103,14 @@ impl Drop for EntryGuard {
     }
 }
 
-/// A place that cannot be removed goes at the end of its life.
+/// Deletes a queue entry. On failure it expires by TTL.
 async fn remove(handle: &Handle, key: Key) {
     let removed = handle.propose(delete(key)).await;
     if !matches!(&removed, Ok(reply) if reply.outcome.is_ok()) {
-        tracing::debug!(?removed, "a waiter's place stays for its time to live");
+        tracing::debug!(
+            ?removed,
+            "cannot remove a lock queue entry; it will expire by TTL"
+        );
     }
 }
 
@@ -120,7 +123,7 @@ fn delete(key: Key) -> Kind {
 }
 
 impl<'a> Queue<'a> {
-    /// The queue of the lock of a name.
+    /// The queue of the named lock.
     pub(crate) fn new(handle: &'a Handle, name: &[u8]) -> Result<Queue<'a>, StoreError> {
         let directory = Key::parse([LOCKS_PREFIX, name].concat())
             .map_err(|error| StoreError::new(code::INVALID_FIELD, error, 0))?;
@@ -132,14 +135,14 @@ impl<'a> Queue<'a> {
         self.directory.as_bytes()
     }
 
-    /// Who has the lock; an error if it never was taken.
+    /// The current holder, if any. Fails if the lock was never acquired.
     pub(crate) async fn holder(&self) -> Result<Option<QueueEntry>, KeysError> {
         self.handle.quorum_read().await??;
         let entries = self.entries(&self.handle.published().view)?;
         Ok(entries.into_iter().next())
     }
 
-    /// A place, of the holder or of a waiter.
+    /// Finds the queue entry of the holder or a waiter.
     pub(crate) async fn find(&self, selector: EntrySelector) -> Result<QueueEntry, KeysError> {
         self.handle.quorum_read().await??;
         let view = &self.handle.published().view;
@@ -160,7 +163,7 @@ impl<'a> Queue<'a> {
         Ok(found.ok_or_else(|| StoreError::new(code::KEY_NOT_FOUND, cause, view.index()))?)
     }
 
-    /// Lets a place live for so many seconds from now, or for ever with 0.
+    /// Resets an entry's TTL to `ttl` seconds; 0 removes the TTL.
     pub(crate) async fn renew(&self, entry: &QueueEntry, ttl: u64) -> Result<(), KeysError> {
         let renewed = Put {
             refresh: true,
@@ -171,15 +174,15 @@ impl<'a> Queue<'a> {
         Ok(())
     }
 
-    /// Removes a place.
+    /// Removes a queue entry.
     pub(crate) async fn release(&self, entry: QueueEntry) -> Result<(), KeysError> {
         self.handle.propose(delete(entry.key)).await?.outcome?;
         Ok(())
     }
 
-    /// Waits for the lock; gives the index of the place that holds it. A future that is dropped before gives up the place.
+    /// Waits for the lock and returns the holding entry's index. Dropping the future removes the entry it created.
     pub(crate) async fn acquire(&self, request: LockRequest) -> Result<u64, LockError> {
-        // A time-out beyond the end of the clock is none.
+        // A timeout that overflows the clock means no timeout.
         let deadline = request.timeout.and_then(|time| Instant::now().checked_add(time));
         loop {
             let (entry, guard) = match self.existing_entry(&request.value).await? {
@@ -219,7 +222,7 @@ impl<'a> Queue<'a> {
         }
     }
 
-    /// The place that was taken under a value before.
+    /// The existing queue entry with this value, if any.
     async fn existing_entry(&self, value: &Value) -> Result<Option<QueueEntry>, KeysError> {
         if value.is_empty() {
             return Ok(None);
@@ -231,8 +234,8 @@ impl<'a> Queue<'a> {
         }
     }
 
-    /// Takes a place at the end. It is in a task of its own, so that a place is also given up when its waiter leaves before
-    /// it is known.
+    /// Appends a queue entry. Runs on a detached task, so that the entry is still removed if the client
+    /// disconnects before the write completes.
     async fn enqueue(&self, request: &LockRequest) -> Result<(QueueEntry, EntryGuard), KeysError> {
         let value: Value = if request.value.is_empty() {
             NO_VALUE.into()
@@ -250,7 +253,7 @@ impl<'a> Queue<'a> {
                 key: Some(key),
             }))
         });
-        // A create in order that worked has an event.
+        // A successful in-order create always has an event.
         let guard = created
             .await
             .ok_or(AdmissionError::Stopped)??
@@ -262,7 +265,7 @@ impl<'a> Queue<'a> {
         Ok((entry.ok_or(AdmissionError::Stopped)?, guard))
     }
 
-    /// Waits until no place is before this one, and keeps it alive meanwhile.
+    /// Waits until the entry is first in the queue, renewing it meanwhile.
     async fn wait(
         &self,
         entry: &QueueEntry,
@@ -294,7 +297,7 @@ impl<'a> Queue<'a> {
             loop {
                 let next = deadline.map_or(renewal, |deadline| deadline.min(renewal));
                 tokio::select! {
-                    // Also none: whoever closed the watch says why at the next try.
+                    // Also wake if the watch was closed; the next attempt reports why.
                     _ = receiver.events.recv() => break,
                     () = tokio::time::sleep_until(next) => {}
                 }
@@ -304,14 +307,14 @@ impl<'a> Queue<'a> {
                 renewal = Instant::now() + renewal_interval(ttl);
                 match self.renew(entry, ttl).await {
                     Err(failure) if is_missing(&failure) => return Ok(WaitOutcome::Gone),
-                    // Tried again in time for two more.
+                    // Ignore other errors: there are three renewal attempts per TTL.
                     Ok(()) | Err(_) => {}
                 }
             }
         }
     }
 
-    /// A watch of a key; none if the history does not reach back, which it does at the next try.
+    /// Watches a key. `None` if `since` has left the history; the caller then retries with a newer index.
     async fn watch_key(&self, key: &Key, since: u64) -> Result<Option<WatchReceiver>, KeysError> {
         let request = WatchRequest {
             key: key.clone(),
@@ -328,11 +331,11 @@ impl<'a> Queue<'a> {
         }
     }
 
-    /// All places, in order. Keys of another form are not ours.
+    /// All queue entries in order, ignoring keys that are not in-order keys.
     fn entries(&self, view: &View) -> Result<Vec<QueueEntry>, StoreError> {
         let nodes = match view.get(&self.directory, false) {
             Ok(directory) => directory.nodes,
-            // Which part of the path is missing says nothing about the lock.
+            // Report the lock's own path, not whichever ancestor is missing.
             Err(error) if error.code == code::KEY_NOT_FOUND => {
                 return Err(StoreError::new(error.code, &self.directory, error.index));
             }
@@ -350,20 +353,20 @@ impl<'a> Queue<'a> {
     }
 }
 
-/// The index that an in-order key is named by.
+/// Parses the index from an in-order key's name.
 fn index_of(key: &Key) -> Option<u64> {
     let name = str::from_utf8(key.name()).ok()?;
     (name.len() == NAME_DIGITS).then(|| name.parse().ok())?
 }
 
-/// The life of a place until it holds the lock.
+/// The TTL of an entry while it waits for the lock.
 fn waiter_ttl(ttl: u64) -> u64 {
     if ttl == 0 { DEFAULT_WAITER_TTL_SECS } else { ttl }
 }
 
-/// Between two renewals: three fit into a life.
+/// One third of the TTL.
 fn renewal_interval(ttl: u64) -> Duration {
-    // An hour is enough for everybody, and no life overflows the clock.
+    // Cap at one hour, so that huge TTLs cannot overflow the clock.
     Duration::from_secs(ttl.min(3 * 3_600)) / 3
 }
 

@@ -1,4 +1,4 @@
-//! The documents that the members API takes, refused in the words of etcd.
+//! Request body parsing for the members API, with etcd's error messages.
 
 use crate::v2::error::RouteError;
 use crate::v2::members::syntax;
@@ -7,23 +7,23 @@ use http::{HeaderMap, header};
 use serde_json::Value;
 use std::time::Duration;
 
-/// Far more than the longest URLs of a member take; a longer document is refused.
+/// Request body size limit, far above the longest valid URL list.
 const MAX_BODY_BYTES: usize = 64 << 10;
-/// For the document to come.
+/// Timeout for reading the request body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(5);
-/// A member has no more URLs, and none is longer: the replicated state takes no more.
+/// Limits on the number and length of a member's URLs, matching those of the replicated state.
 const MAX_URLS: usize = 8;
 const MAX_URL_BYTES: usize = 512;
 
 const JSON: &str = "application/json";
 const SCHEMES: [&str; 4] = ["http", "https", "unix", "unixs"];
 
-/// The URLs of a member to be added, or to be reached elsewhere; sorted.
+/// Parses the sorted peer URLs from an add or update request.
 pub(super) async fn peer_urls(request: Request) -> Result<Vec<String>, RouteError> {
     parse_urls(&read_json_body(request).await?).map_err(RouteError::InvalidBody)
 }
 
-/// The id of the member that is to lead; none if any other may.
+/// Parses the target ID of a leadership transfer; `None` means any other member.
 pub(super) async fn next_leader(request: Request) -> Result<Option<String>, RouteError> {
     parse_leader(&read_json_body(request).await?).map_err(RouteError::InvalidBody)
 }
@@ -34,31 +34,31 @@ async fn read_json_body(request: Request) -> Result<Vec<u8>, RouteError> {
     match tokio::time::timeout(BODY_TIMEOUT, body).await {
         Ok(Ok(bytes)) => Ok(bytes.to_vec()),
         Ok(Err(_)) | Err(_) => Err(RouteError::InvalidBody(
-            "the document is too long, or was cut".to_owned(),
+            "the request body is too large or truncated".to_owned(),
         )),
     }
 }
 
-/// Lets only JSON pass: a page of another site cannot send that without being asked for leave.
+/// Requires `application/json`, which a cross-origin page cannot send without a CORS preflight.
 pub(crate) fn require_json(headers: &HeaderMap) -> Result<(), RouteError> {
     let header = headers.get(header::CONTENT_TYPE);
     let kind = header
         .map(|kind| String::from_utf8_lossy(kind.as_bytes()).into_owned())
         .unwrap_or_default();
-    // As in Go, the type is what stands before the parameters, and its case does not count where it is compared.
+    // Compare only the media type, ignoring any parameters.
     if kind.split(';').next().map(str::trim) != Some(JSON) {
         return Err(RouteError::ContentType(kind));
     }
     Ok(())
 }
 
-/// The document as values. Bytes that are no UTF-8 are replaced, as in Go.
+/// Parses the JSON body. Invalid UTF-8 is replaced, as in Go.
 fn parse_json(document: &[u8]) -> Result<Value, String> {
     syntax::check(document)?;
     serde_json::from_str(&String::from_utf8_lossy(document)).map_err(|error| error.to_string())
 }
 
-/// A field by its name in any case; the exact one goes first.
+/// Looks up a field case-insensitively, preferring an exact match.
 fn field<'a>(document: &'a Value, name: &str) -> Option<&'a Value> {
     let fields = document.as_object()?;
     let like = || fields.iter().find(|(found, _)| found.eq_ignore_ascii_case(name));
@@ -120,7 +120,7 @@ fn parse_urls(document: &[u8]) -> Result<Vec<String>, String> {
     checked_urls(texts)
 }
 
-/// The URLs of a member as they are kept, sorted; or what is wrong with them.
+/// Validates, normalizes and sorts a member's URLs.
 pub(crate) fn checked_urls(texts: Vec<&str>) -> Result<Vec<String>, String> {
     if texts.is_empty() {
         return Err("no valid URLs given".to_owned());
@@ -128,7 +128,7 @@ pub(crate) fn checked_urls(texts: Vec<&str>) -> Result<Vec<String>, String> {
     let mut urls = Vec::new();
     for text in texts {
         check_url(text)?;
-        // As Go writes it again.
+        // Lowercase the scheme, as Go does.
         let (scheme, rest) = text.split_once("://").unwrap_or(("http", text));
         urls.push(format!("{}://{rest}", scheme.to_ascii_lowercase()));
     }
@@ -139,7 +139,7 @@ pub(crate) fn checked_urls(texts: Vec<&str>) -> Result<Vec<String>, String> {
     Ok(urls)
 }
 
-/// Whether it is `http://HOST:PORT`, or with `https`.
+/// Checks that the URL is `http://HOST:PORT` or `https://HOST:PORT`.
 fn check_url(url: &str) -> Result<(), String> {
     let format_error = || format!("URL address does not have the form \"host:port\": {url}");
     let parse = |reason: String| format!("parse {url:?}: {reason}");
@@ -178,7 +178,7 @@ fn check_url(url: &str) -> Result<(), String> {
         return Err(format!("URL must not contain a path: {url}"));
     }
     let usable = !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0);
-    // Nothing else can be said to a member.
+    // Peer URLs support no user info, query or fragment.
     if usable && path.is_empty() && !address.contains('@') {
         Ok(())
     } else {
@@ -186,7 +186,7 @@ fn check_url(url: &str) -> Result<(), String> {
     }
 }
 
-/// Colons belong into brackets.
+/// A host that contains colons (IPv6) must be in brackets.
 fn is_host(host: &str) -> bool {
     let bracketed = host.starts_with('[') && host.ends_with(']');
     bracketed || !host.contains(':')
@@ -285,7 +285,7 @@ mod tests {
             let parsed = serde_json::from_str::<serde_json::Value>(&text);
             match super::syntax::check(&input) {
                 Ok(()) => {
-                    // Too deep, too large a number, half a character: Go goes on there.
+                    // Go's scanner accepts deep nesting, huge numbers and lone surrogates, which serde rejects.
                     let excused = text.contains(['e', 'E', '[', '{']) || text.contains("\\u");
                     assert!(parsed.is_ok() || excused, "{parsed:?}");
                 }

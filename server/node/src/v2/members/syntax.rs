@@ -1,8 +1,8 @@
-//! What Go's decoder says about a text that is no JSON, since clients of etcd show its words.
+//! A JSON syntax checker that reproduces Go's error messages, which etcd clients display.
 
 use std::mem;
 
-/// As deep as Go's decoder goes.
+/// The nesting limit of Go's JSON decoder.
 const MAX_DEPTH: usize = 10_000;
 
 #[derive(Clone, Copy)]
@@ -40,7 +40,7 @@ struct Scanner {
     ended: bool,
 }
 
-/// Whether the text is one JSON value; if not, what Go's decoder says.
+/// Checks that the input is a single JSON value, returning Go's error message if not.
 pub(super) fn check(text: &[u8]) -> Result<(), String> {
     let mut scanner = Scanner {
         step: ScanState::Value,
@@ -51,7 +51,7 @@ pub(super) fn check(text: &[u8]) -> Result<(), String> {
         scanner.feed(*byte)?;
     }
     if !scanner.ended {
-        // A number ends with what follows it.
+        // Feed a space to terminate a trailing number.
         scanner.feed(b' ')?;
     }
     if scanner.ended {

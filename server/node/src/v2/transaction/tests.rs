@@ -1,4 +1,5 @@
-//! Documents that nobody meant: each is refused with a code, or means what can be logged and applied.
+//! Fuzz tests: every input is either rejected with an error code or yields a transaction that can be encoded
+//! and applied.
 
 use super::{MAX_PARTS, parse};
 use crate::mutate::{Mutator, Naming, ROUNDS, corpus, rounds};
@@ -70,5 +71,5 @@ fn inputs_parse_or_fail_with_an_error_code() {
             Err(_) => assert_eq!((store.index(), store.digest()), before),
         }
     }
-    assert!(parsed > 100, "only {parsed} were understood");
+    assert!(parsed > 100, "only {parsed} were parsed");
 }

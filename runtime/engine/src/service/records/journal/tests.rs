@@ -1,10 +1,10 @@
-//! The journal after restarts, power cuts and errors of the disk.
+//! Journal tests for restarts, power loss and disk errors.
 
 use std::fs;
 
 use super::*;
 
-/// What the disk takes or loses at once.
+/// The unit in which the disk persists or loses data.
 const PAGE: usize = 4096;
 
 fn key(id: u32) -> Key {
@@ -19,7 +19,7 @@ fn texts(journal: &Journal) -> Vec<(String, String)> {
 
 #[test]
 fn records_survive_restarts_across_generations() {
-    /// Enough of this length for several generations.
+    /// Enough changes to span several generations.
     const CHANGES: u32 = 700;
     let temp_dir = tempfile::tempdir().unwrap();
     let directory = temp_dir.path().join("journal");
@@ -47,7 +47,7 @@ fn records_survive_restarts_across_generations() {
     assert_eq!(journal.capacity, CAPACITY);
 }
 
-/// What a power cut leaves of a file: of each page either what was there at the last flush, or what has been written since.
+/// Simulates power loss: each page keeps either its last synced or its latest contents.
 fn simulate_power_loss(synced: &[u8], written: &[u8], random: &mut fastrand::Rng) -> Vec<u8> {
     let mut left = written.to_vec();
     for (new, old) in left.chunks_mut(PAGE).zip(synced.chunks(PAGE)) {
@@ -60,7 +60,7 @@ fn simulate_power_loss(synced: &[u8], written: &[u8], random: &mut fastrand::Rng
 
 #[test]
 fn synced_records_survive_power_loss() {
-    /// Cuts, and changes between two at most.
+    /// Number of power losses, and of changes before and after each sync.
     const CUTS: u64 = 60;
     const CHANGES: u32 = 40;
     let temp_dir = tempfile::tempdir().unwrap();
@@ -157,7 +157,7 @@ fn both_files_grow_before_half_of_one_is_in_use() {
         journal.try_write(key(id), vec![b'x'; length]).unwrap();
     }
     assert_eq!(journal.capacity, CAPACITY);
-    // A record that is there may take more than a new one.
+    // An update may use more of the file than a new record.
     journal.try_write(key(0), vec![b'y'; length]).unwrap();
     assert_eq!(journal.capacity, CAPACITY);
     journal.try_write(key(2), vec![b'x'; length]).unwrap();

@@ -1,4 +1,4 @@
-//! What is a plain request, and what is not.
+//! Tests for which requests qualify for the fast path.
 
 use super::{Parsed, parse};
 
@@ -94,7 +94,7 @@ fn other_http_features_fall_back_to_hyper() {
     }
 }
 
-/// Bytes changed at random: nothing panics, lengths stay inside, and more bytes never make another request of the same.
+/// Under random mutation, the parser never panics, lengths stay in bounds, and trailing bytes never change the result.
 #[test]
 fn mutated_heads_are_parsed_safely() {
     let mut random = fastrand::Rng::with_seed(1);
