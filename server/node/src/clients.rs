@@ -18,10 +18,11 @@ mod streaming;
 
 pub(crate) use listener::ServerHandle;
 
+use crate::api::{App, error};
 use crate::listen::BoundListener;
 use crate::pages::{backup, debug, health, hosts, log_level, metrics, ui, version};
 use crate::tls::Tls;
-use crate::v2::{App, auth, error, leader, lock, members, stats};
+use crate::v2::{auth, leader, lock, members, stats};
 use axum::Router;
 use axum::routing::any;
 use connection::PortService;

@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 mod address_limit;
+mod api;
 mod background_drop;
 mod backlog;
 mod backup;

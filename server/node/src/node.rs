@@ -1,5 +1,6 @@
 //! Node startup and shutdown.
 
+use crate::api::App;
 use crate::bootstrap;
 use crate::clients::{self, ServerHandle};
 use crate::clock::Clock;
@@ -13,7 +14,6 @@ use crate::listen::{BoundListener, listen};
 use crate::peers::{self, PeerServerHandle};
 use crate::requests::stage;
 use crate::tls_setup;
-use crate::v2::App;
 use crate::v3;
 use berth_replica::Input;
 use std::net::SocketAddr;

@@ -1,9 +1,6 @@
 //! etcd's v2 API: keys, members, users, statistics, and the modules for locks and leaders.
 
 pub(crate) mod auth;
-pub(crate) mod body;
-pub(crate) mod error;
-pub(crate) mod hosts_key;
 pub(crate) mod keys;
 pub(crate) mod keys_parse;
 pub(crate) mod leader;
@@ -12,86 +9,3 @@ pub(crate) mod members;
 pub(crate) mod stats;
 pub(crate) mod transaction;
 pub(crate) mod watch;
-
-pub(crate) use keys::X_ETCD_CLUSTER_ID;
-
-use crate::backup::MAX_CONCURRENT_BACKUPS;
-use crate::budget::Pool;
-use crate::config::{HostPages, NodeConfig, SetLogLevel};
-use crate::handle::Handle;
-use crate::http::cors::Cors;
-use crate::http::host_whitelist::HostWhitelist;
-use crate::keys_render;
-use berth_tls::CertificateExpiry;
-use berth_wire::prometheus::Page;
-use body::Body;
-use hosts_key::HostsKey;
-use http::HeaderValue;
-use hyper::Response;
-use std::sync::Arc;
-use tokio::sync::Semaphore;
-
-/// State shared by the HTTP handlers.
-#[derive(Debug)]
-pub(crate) struct App {
-    pub(crate) handle: Handle,
-    pub(crate) name: String,
-    pub(crate) member_id: String,
-    pub(crate) cluster_id: HeaderValue,
-    pub(crate) started: time::OffsetDateTime,
-    pub(crate) cors: Cors,
-    pub(crate) host_whitelist: HostWhitelist,
-    pub(crate) set_log_level: Option<SetLogLevel>,
-    pub(crate) extra_metrics: Option<fn(&mut Page)>,
-    pub(crate) passwords: auth::Passwords,
-    /// Limits concurrent backup downloads.
-    pub(crate) backups: Arc<Semaphore>,
-    /// Limits concurrent directory listings that are too large to render inline.
-    pub(crate) long_listings: Arc<Semaphore>,
-    /// Serializes transactions that occupy the event loop for milliseconds, so that other writes can run between them.
-    pub(crate) costly_txns: Pool,
-    /// Certificate expiry of each TLS port.
-    pub(crate) certificates: Vec<CertificateExpiry>,
-    /// The key that authenticates container hosts, if the cluster has any.
-    pub(crate) hosts_key: Option<HostsKey>,
-    pub(crate) ca_keys: Option<std::path::PathBuf>,
-    pub(crate) host_pages: Option<Arc<dyn HostPages>>,
-}
-
-impl App {
-    pub(crate) fn new(handle: Handle, config: &NodeConfig, has_cluster_records: bool) -> App {
-        let cluster_id = format!("{:x}", handle.identity.cluster);
-        App {
-            name: config.name.clone(),
-            member_id: format!("{:x}", handle.identity.member),
-            // Hexadecimal digits are always a valid value.
-            cluster_id: HeaderValue::from_str(&cluster_id).unwrap_or(HeaderValue::from_static("0")),
-            cors: Cors::new(&config.cors),
-            host_whitelist: HostWhitelist::new(&config.host_whitelist),
-            set_log_level: config.set_log_level.clone(),
-            extra_metrics: config.extra_metrics,
-            started: keys_render::datetime_from_ms(crate::clock::wall_ms()),
-            passwords: auth::Passwords::new(),
-            backups: Arc::new(Semaphore::new(MAX_CONCURRENT_BACKUPS)),
-            long_listings: Arc::new(Semaphore::new(keys::MAX_LONG_LISTINGS)),
-            costly_txns: Pool::new(1),
-            certificates: [("clients", &config.tls.client), ("members", &config.tls.peer)]
-                .into_iter()
-                // Hosts renew their peer certificates automatically.
-                .filter(|(port, _)| *port == "clients" || config.hosts.is_none())
-                .filter_map(|(port, tls)| Some(CertificateExpiry::watch(port, tls.cert.as_deref()?)))
-                .collect(),
-            hosts_key: config
-                .hosts
-                .as_ref()
-                .map(|hosts| HostsKey(hosts.keys.clone()))
-                .or_else(|| has_cluster_records.then(HostsKey::none)),
-            ca_keys: config.hosts.as_ref().map(|hosts| hosts.ca_keys.clone()),
-            host_pages: config.hosts.as_ref().map(|hosts| Arc::clone(&hosts.pages)),
-            handle,
-        }
-    }
-}
-
-/// An HTTP response of the client API.
-pub(crate) type ApiResponse = Response<Body>;

@@ -1,6 +1,10 @@
 //! Serves one client connection: simple v2 key requests on a hand-written fast path, everything else through
 //! hyper. Also enforces timeouts and dispatches requests.
 
+use crate::api::auth::{CertificateName, RequestCredentials};
+use crate::api::body::Body;
+use crate::api::error::{KeysError, RouteError};
+use crate::api::{ApiResponse, App, error};
 use crate::budget::Charge;
 use crate::clients::fast_path::{self, CommonHeaders, NextStep};
 use crate::clients::listener::Phase;
@@ -13,10 +17,7 @@ use crate::http::socket::Socket;
 use crate::http::timeouts::{ConnectionState, HEADER_TIMEOUT_MS, MAX_BUFFER_BYTES, TrackedSocket};
 use crate::metrics::Metrics;
 use crate::requests::Shared;
-use crate::v2::auth::{self, CertificateName, RequestCredentials};
-use crate::v2::body::Body;
-use crate::v2::error::{KeysError, RouteError};
-use crate::v2::{ApiResponse, App, error, keys, transaction};
+use crate::v2::{auth, keys, transaction};
 use crate::v3::gateway;
 use axum::Router;
 use axum::response::IntoResponse as _;

@@ -3,6 +3,9 @@
 
 pub(crate) mod head;
 
+use crate::api::body::Body;
+use crate::api::error::KeysError;
+use crate::api::{ApiResponse, App};
 use crate::backlog::StalledResponse;
 use crate::budget::Charge;
 use crate::clients::listener::Phase;
@@ -15,11 +18,8 @@ use crate::json;
 use crate::metrics::Metrics;
 use crate::requests::Shared;
 use crate::v2::auth::{self, AuthorizedRequest};
-use crate::v2::body::Body;
-use crate::v2::error::KeysError;
 use crate::v2::keys::{self, Success};
 use crate::v2::keys_parse::{self, KeysRequest};
-use crate::v2::{ApiResponse, App};
 use bytes::{Buf as _, Bytes, BytesMut};
 use head::{Parsed, RequestHead};
 use http::StatusCode;

@@ -2,13 +2,13 @@
 //!
 //! Client pings are always acknowledged. The member sends none and relies on TCP keepalive to detect dead clients.
 
+use crate::api::App;
 use crate::clients::listener::Phase;
 use crate::clients::stall::StallDetector;
 use crate::http::socket::Socket;
 use crate::http::timeouts::{HEADER_TIMEOUT_MS, TrackedSocket};
 use crate::http::{HTTP2_PREFACE, Replayed};
 use crate::metrics::Metrics;
-use crate::v2::App;
 use crate::v3::grpc::GrpcService;
 use berth_http2::Connection;
 use futures_util::FutureExt as _;

@@ -1,14 +1,14 @@
 //! Streaming responses, sent without hyper so that an idle watch does not hold hyper's buffers (about 16 KiB
 //! per connection). Used only for HTTP/1.1 keep-alive requests with no body; hyper streams the others.
 
+use crate::api::ApiResponse;
+use crate::api::body::Body;
 use crate::clients::listener::Phase;
 use crate::http::date::Date;
 use crate::http::socket::Socket;
 use crate::http::timeouts::{STALL_TIMEOUT_MS, TrackedSocket};
 use crate::metrics::Metrics;
 use crate::requests::Shared;
-use crate::v2::ApiResponse;
-use crate::v2::body::Body;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName};
 use http_body::Body as _;

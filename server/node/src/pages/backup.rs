@@ -3,12 +3,11 @@
 //! The backup contains every write acknowledged before the request. With `?stale=true` it needs no quorum but
 //! may miss recent writes.
 
+use crate::api::error::{RouteError, allow};
+use crate::api::{App, X_ETCD_CLUSTER_ID};
 use crate::backup::{BackupBody, BackupHeader, secrets};
 use crate::budget::{Account, StatePin};
 use crate::metrics::Metrics;
-use crate::v2::App;
-use crate::v2::error::{RouteError, allow};
-use crate::v2::keys::X_ETCD_CLUSTER_ID;
 use axum::body::Body;
 use axum::extract::{Extension, RawQuery, State};
 use axum::response::{IntoResponse as _, Response};

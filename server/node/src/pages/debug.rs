@@ -1,8 +1,8 @@
 //! `/debug/vars`: the etcd expvars that apply here. Go's memory statistics are omitted.
 
+use crate::api::error::{RouteError, allow};
+use crate::api::{App, role_name};
 use crate::pages::process;
-use crate::v2::error::{RouteError, allow};
-use crate::v2::{App, stats};
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, Method, header};
@@ -21,7 +21,7 @@ pub(crate) async fn vars(State(app): State<Arc<App>>, method: Method) -> Result<
             "commit": status.commit,
             "applied": status.applied,
             "lead": format!("{:x}", status.leader),
-            "raftState": stats::role_name(status.role),
+            "raftState": role_name(status.role),
         },
     });
     let json = HeaderValue::from_static("application/json; charset=utf-8");

@@ -1,10 +1,10 @@
 //! `/health`: checks that there is a leader, a quorum read succeeds in time, the disk accepts writes, no
 //! other cluster claims this member, and the keys are within their quota and memory budget.
 
+use crate::api::App;
+use crate::api::error::{RouteError, allow};
 use crate::budget::SMALL_REQUEST_BYTES;
 use crate::metrics::{Metrics, UNHEALTHY_REASONS};
-use crate::v2::App;
-use crate::v2::error::{RouteError, allow};
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use berth_wire::etcd::Health;

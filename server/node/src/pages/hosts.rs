@@ -1,7 +1,7 @@
 //! Host information for the web UI, supplied by the `HostPages` implementation.
 
-use crate::v2::App;
-use crate::v2::error::{RouteError, allow};
+use crate::api::App;
+use crate::api::error::{RouteError, allow};
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse as _, Response};
 use http::{HeaderValue, Method, header};

@@ -1,8 +1,8 @@
 //! `/config/local/log`: changes the log level at runtime.
 
+use crate::api::App;
+use crate::api::error::{RouteError, allow};
 use crate::config::LogLevel;
-use crate::v2::App;
-use crate::v2::error::{RouteError, allow};
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};

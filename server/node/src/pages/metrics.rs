@@ -1,9 +1,9 @@
 //! `/metrics` in Prometheus text format: the metrics that etcd v2 dashboards expect, plus Berth's own.
 
+use crate::api::App;
 use crate::metrics::{Metrics, UNHEALTHY_REASONS};
 use crate::pages::process::ProcessStats;
 use crate::peers::PeerStats;
-use crate::v2::App;
 use crate::version::{COMPATIBLE, COMPATIBLE_CLUSTER};
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};

@@ -1,7 +1,7 @@
 //! v3 API metrics, under the names that etcd dashboards and alerts expect.
 
+use crate::api::App;
 use crate::metrics::Metrics;
-use crate::v2::App;
 use crate::v3_shared::{CODES, CallCounts};
 use berth_wire::prometheus::Page;
 

@@ -1,6 +1,6 @@
 //! `/ui`: the web UI. Its assets are embedded in the binary, and it fetches data through the regular client API.
 
-use crate::v2::error::{self, RouteError, allow};
+use crate::api::error::{self, RouteError, allow};
 use axum::extract::Path;
 use axum::response::{IntoResponse as _, Response};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};

@@ -1,6 +1,6 @@
 //! `/version`.
 
-use crate::v2::error::{RouteError, allow};
+use crate::api::error::{RouteError, allow};
 use crate::version::document;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, Method, header};

@@ -1,11 +1,11 @@
 //! HTTP request forwarding in the gateway.
 
+use crate::api::body::{self, FormError, MAX_FORM_BYTES};
 use crate::budget::{Account, Budget, Shares, memory_limit};
 use crate::peers::wire;
 use crate::proxy::ProxyConfig;
 use crate::proxy::health::EjectableBody;
 use crate::proxy::members::Members;
-use crate::v2::body::{self, FormError, MAX_FORM_BYTES};
 use bytes::Bytes;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Request, Response, StatusCode};

@@ -1,5 +1,6 @@
 //! The gateway's upstream members: endpoint selection, failure tracking and discovery.
 
+use crate::api::X_ETCD_CLUSTER_ID;
 use crate::bootstrap::{self};
 use crate::config::InitialMember;
 use crate::error::NodeError;
@@ -8,7 +9,6 @@ use crate::proxy::ProxyConfig;
 use crate::proxy::upstream::Upstream;
 use crate::random::random;
 use crate::tls::{ClientTls, ClientTlsSettings, NamedFile, Port, Setting, Tls};
-use crate::v2::X_ETCD_CLUSTER_ID;
 use berth_wire::etcd::{Member, MembersBody};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Request, StatusCode, header};

@@ -1,5 +1,9 @@
 //! The `/v2/keys` handler: parses, executes and renders requests.
 
+use crate::api::auth::RequestCredentials;
+use crate::api::body::{self, Body};
+use crate::api::error::{self, KeysError, request_error};
+use crate::api::{ApiResponse, App, X_ETCD_CLUSTER_ID, X_ETCD_INDEX};
 use crate::budget::{Account, ConnectionClass, Permit, Reservation, Upload};
 use crate::handle::{AdmissionError, Handle};
 use crate::http::form;
@@ -7,11 +11,9 @@ use crate::http::timeouts::ConnectionState;
 use crate::keys_render;
 use crate::metrics::Metrics;
 use crate::requests::{Published, WatchRequest};
-use crate::v2::auth::{self, AuthorizedRequest, RequestCredentials};
-use crate::v2::body::{self, Body};
-use crate::v2::error::{self, KeysError};
-use crate::v2::keys_parse::{self, KeysRequest, request_error};
-use crate::v2::{ApiResponse, App, watch};
+use crate::v2::auth::{self, AuthorizedRequest};
+use crate::v2::keys_parse::{self, KeysRequest};
+use crate::v2::watch;
 use berth_store::{Key, Kind, NodeView, StoreError, code};
 use bytes::Bytes;
 use http::request::Parts;
@@ -21,16 +23,11 @@ use hyper::body::Incoming;
 use std::sync::Arc;
 use tokio::task::spawn_blocking;
 
-pub(crate) const X_ETCD_CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
-pub(crate) const X_ETCD_INDEX: HeaderName = HeaderName::from_static("x-etcd-index");
 const X_RAFT_INDEX: HeaderName = HeaderName::from_static("x-raft-index");
 const X_RAFT_TERM: HeaderName = HeaderName::from_static("x-raft-term");
 
 /// Listings up to this many nodes are rendered inline, in under a millisecond. Larger ones run on the blocking pool.
 const MAX_INLINE_LISTING_NODES: usize = 256;
-
-/// Maximum concurrent large listings. Each may use a full CPU and as much memory as the whole keyspace.
-pub(crate) const MAX_LONG_LISTINGS: usize = 1;
 
 const ALLOW: &str = "HEAD,GET,PUT,POST,DELETE";
 

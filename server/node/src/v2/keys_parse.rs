@@ -1,5 +1,6 @@
 //! Parses keys requests. All parameters are validated for every method, in the same order as etcd.
 
+use crate::api::error::request_error;
 use crate::http::form::{self, Form};
 use berth_store::{Condition, Key, KeyError, Kind, MAX_TTL_SECONDS, Put, StoreError, code};
 use http::Method;
@@ -241,11 +242,6 @@ fn boolean(raw: &[u8], cause: impl FnOnce() -> String) -> Result<bool, StoreErro
 
 fn bad_key(error: &KeyError) -> StoreError {
     request_error(code::INVALID_FIELD, error)
-}
-
-/// A request validation error, with index 0.
-pub(crate) fn request_error(code: u16, cause: impl std::fmt::Display) -> StoreError {
-    StoreError::new(code, cause, 0)
 }
 
 #[cfg(test)]

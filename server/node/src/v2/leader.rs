@@ -1,9 +1,9 @@
 //! `/mod/v2/leader/NAME`: leader election on top of the lock of that name. The holder is the leader, and the
 //! lock's value is its name.
 
-use crate::v2::App;
-use crate::v2::auth::RequestCredentials;
-use crate::v2::error::{LockError, allow};
+use crate::api::App;
+use crate::api::auth::RequestCredentials;
+use crate::api::error::{LockError, allow};
 use crate::v2::lock::queue::{EntrySelector, Queue};
 use crate::v2::lock::{Parameters, acquire, authorize, name_of, parameter_error, text};
 use axum::extract::{Request, State};

@@ -2,10 +2,11 @@
 
 pub(crate) mod queue;
 
+use crate::api::App;
+use crate::api::auth::RequestCredentials;
+use crate::api::error::{LockError, allow};
 use crate::http::{form, path};
-use crate::v2::App;
-use crate::v2::auth::{self, RequestCredentials};
-use crate::v2::error::{LockError, allow};
+use crate::v2::auth;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use berth_store::{StoreError, Value, code};

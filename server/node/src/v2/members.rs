@@ -3,13 +3,12 @@
 mod request;
 mod syntax;
 
-pub(crate) use request::{checked_urls, require_json};
+pub(crate) use request::require_json;
 
+use crate::api::error::{RouteError, allow};
+use crate::api::{App, X_ETCD_CLUSTER_ID};
 use crate::handle::Handle;
 use crate::membership::{ChangeOutcome, MembershipChange};
-use crate::v2::App;
-use crate::v2::error::{RouteError, allow};
-use crate::v2::keys::X_ETCD_CLUSTER_ID;
 use axum::extract::{Path, Request, State};
 use axum::response::{IntoResponse, Response};
 use berth_wire::etcd::{Member, MembersBody, Standing, StandingsBody};

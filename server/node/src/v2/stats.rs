@@ -1,9 +1,9 @@
 //! `/v2/stats`.
 
+use crate::api::error::{RouteError, allow};
+use crate::api::{App, role_name};
 use crate::metrics::Metrics;
 use crate::peers::PeerStats;
-use crate::v2::App;
-use crate::v2::error::{RouteError, allow};
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use berth_replica::Role;
@@ -56,16 +56,6 @@ pub(crate) async fn self_stats(State(app): State<Arc<App>>, method: Method) -> R
         recv_append_request_cnt: received,
         send_append_request_cnt: sent,
     }))
-}
-
-/// etcd's name for a Raft role.
-pub(crate) fn role_name(role: Role) -> &'static str {
-    match role {
-        Role::Leader => "StateLeader",
-        Role::Follower => "StateFollower",
-        Role::Candidate => "StateCandidate",
-        Role::PreCandidate => "StatePreCandidate",
-    }
 }
 
 #[derive(Serialize)]

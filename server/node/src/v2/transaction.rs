@@ -1,14 +1,14 @@
 //! `/berth/transaction`: applies several v2 writes atomically.
 
+use crate::api::auth::RequestCredentials;
+use crate::api::body::{self, Body};
+use crate::api::error::{KeysError, allow, request_error};
+use crate::api::{ApiResponse, App};
 use crate::budget::Permit;
 use crate::http::timeouts::ConnectionState;
 use crate::keys_render;
-use crate::v2::auth::{self, RequestCredentials};
-use crate::v2::body::{self, Body};
-use crate::v2::error::{KeysError, allow};
 use crate::v2::keys::{Success, read_body};
-use crate::v2::keys_parse::{self, request_error};
-use crate::v2::{ApiResponse, App, members};
+use crate::v2::{auth, keys_parse, members};
 use axum::response::IntoResponse as _;
 use berth_store::{
     Access, Condition, Key, Kind, MAX_TTL_SECONDS, Put, Requirement, StoreError, Transaction, code,

@@ -1,7 +1,7 @@
 //! v3 errors as returned to clients.
 
+use crate::api::error::KeysError;
 use crate::handle::AdmissionError;
-use crate::v2;
 use berth_etcd3::Error;
 use berth_grpc::{Code, RpcStatus, Status};
 use berth_replica::ReplyError;
@@ -95,9 +95,9 @@ impl From<ReplyError> for RpcFailure {
 }
 
 /// Password verification is shared with v2. It fails on overload or a wrong password.
-impl From<v2::error::KeysError> for RpcFailure {
-    fn from(failure: v2::error::KeysError) -> RpcFailure {
-        if let v2::error::KeysError::Rejected(error) = failure {
+impl From<KeysError> for RpcFailure {
+    fn from(failure: KeysError) -> RpcFailure {
+        if let KeysError::Rejected(error) = failure {
             error.into()
         } else {
             Error::AuthFailed.into()

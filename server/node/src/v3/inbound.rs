@@ -3,9 +3,9 @@
 use super::call::Call;
 use super::complexity;
 use super::failure::RpcFailure;
+use crate::api::body::{self, FormError};
 use crate::budget::{Charge, SMALL_REQUEST_BYTES, Stalled, Upload};
 use crate::metrics::Metrics;
-use crate::v2::body::{self, FormError};
 use berth_etcd3::json::{self, Json};
 use berth_etcd3::kv::TxnRequest;
 use berth_etcd3::{Error, Message};

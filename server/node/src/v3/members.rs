@@ -7,8 +7,8 @@ use std::net::SocketAddr;
 
 use super::call::{Call, root};
 use super::failure::RpcFailure;
+use crate::api::member_urls::checked_urls;
 use crate::membership::{ChangeOutcome, MembershipChange};
-use crate::v2::members::checked_urls;
 use berth_etcd3::cluster::{
     Member, MemberAddRequest, MemberAddResponse, MemberId, MemberListRequest, MemberUpdateRequest,
     MembersResponse,

@@ -3,7 +3,7 @@
 use super::call::{Call, ReadConsistency, any_user, root};
 use super::failure::RpcFailure;
 use super::token;
-use crate::v2::auth::MAX_PASSWORD_BYTES;
+use crate::api::auth::MAX_PASSWORD_BYTES;
 use berth_etcd3::auth::{
     AuthRoleGetResponse, AuthRoleGrantPermissionRequest, AuthRoleRevokePermissionRequest, AuthStatusResponse,
     AuthUserAddRequest, AuthUserGrantRoleRequest, AuthUserListResponse, AuthUserRevokeRoleRequest,

@@ -1,14 +1,12 @@
 //! `/v2/auth`: users, roles, and enabling or disabling auth.
 
 use super::documents::{self, Document, InvalidJson};
-use super::passwords::MAX_PASSWORD_BYTES;
-use super::{RequestCredentials, require_root};
+use super::require_root;
+use crate::api::auth::{MAX_PASSWORD_BYTES, RequestCredentials};
+use crate::api::error::{KeysError, RouteError, allow, request_error};
+use crate::api::{App, X_ETCD_CLUSTER_ID};
 use crate::budget::{Account, Reservation};
 use crate::http::path;
-use crate::v2::App;
-use crate::v2::error::{KeysError, RouteError, allow};
-use crate::v2::keys::X_ETCD_CLUSTER_ID;
-use crate::v2::keys_parse::request_error;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::response::Response;

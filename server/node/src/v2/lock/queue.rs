@@ -1,9 +1,9 @@
 //! A lock's wait queue: in-order keys under `/_etcd/mod/lock/NAME`, the first of which holds the lock. Each
 //! waiter watches its predecessor, which avoids a thundering herd.
 
+use crate::api::error::{KeysError, LockError};
 use crate::handle::{AdmissionError, Handle};
 use crate::requests::{WatchReceiver, WatchRequest, WatchResponse};
-use crate::v2::error::{KeysError, LockError};
 use berth_replica::ReplyError;
 use berth_store::{Key, Kind, Put, StoreError, Value, View, code};
 use std::time::Duration;

@@ -1,11 +1,10 @@
-//! Maps all v2 API errors to HTTP responses.
+//! Maps client API errors to HTTP responses.
 
+use crate::api::body::{Body, FormError};
+use crate::api::{ApiResponse, X_ETCD_CLUSTER_ID, X_ETCD_INDEX};
 use crate::handle::AdmissionError;
 use crate::json;
 use crate::keys_render;
-use crate::v2::ApiResponse;
-use crate::v2::body::{Body, FormError};
-use crate::v2::keys::{X_ETCD_CLUSTER_ID, X_ETCD_INDEX};
 use axum::response::{IntoResponse, Response};
 use berth_replica::ReplyError;
 use berth_store::{StoreError, code};
@@ -116,6 +115,11 @@ impl KeysError {
         }
         response
     }
+}
+
+/// A request validation error, with index 0.
+pub(crate) fn request_error(code: u16, cause: impl std::fmt::Display) -> StoreError {
+    StoreError::new(code, cause, 0)
 }
 
 /// The HTTP status for a v2 error code; defaults to 400.

@@ -3,8 +3,8 @@
 //! bcrypt is deliberately slow, so verified credentials are cached. The cache key includes the stored hash,
 //! so a password change invalidates it. An unknown user takes as long to reject as a wrong password.
 
+use crate::api::error::KeysError;
 use crate::handle::AdmissionError;
-use crate::v2::error::KeysError;
 use rustix::rand::{GetRandomFlags, getrandom};
 use sha2::{Digest as _, Sha256};
 use std::collections::{HashSet, VecDeque};

@@ -1,7 +1,7 @@
 //! Response bodies, and reading of request bodies.
 
+use crate::api::watch_body::WatchBody;
 use crate::budget::{Account, SMALL_REQUEST_BYTES, Upload};
-use crate::v2::watch::WatchBody;
 use bytes::{Bytes, BytesMut};
 use http_body::{Body as _, Frame, SizeHint};
 use hyper::body::Incoming;

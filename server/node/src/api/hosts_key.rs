@@ -1,9 +1,8 @@
 //! Protects `/_berth/cluster`, the container hosts' shared state. Access requires the host key, so that
 //! ordinary keys API clients cannot change which hosts belong to the cluster.
 
+use crate::api::error::{KeysError, request_error};
 use crate::config::HostsKeys;
-use crate::v2::error::KeysError;
-use crate::v2::keys_parse::request_error;
 use berth_store::{Access, code};
 use http::HeaderMap;
 use sha2::{Digest as _, Sha256};

@@ -4,7 +4,7 @@ use http::{HeaderMap, HeaderValue, header};
 
 /// The parsed `Authorization` header.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum BasicAuth {
+pub(crate) enum BasicAuth {
     /// No header, or an empty one.
     Absent,
     /// The header is not valid Basic auth.
@@ -16,7 +16,7 @@ pub(super) enum BasicAuth {
 const SCHEME: &[u8] = b"Basic ";
 
 /// Parses the first `Authorization` header, whose length is bounded by the header size limit.
-pub(super) fn read(headers: &HeaderMap) -> BasicAuth {
+pub(crate) fn read(headers: &HeaderMap) -> BasicAuth {
     let value = headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes);
     let Some(value) = value.filter(|value| !value.is_empty()) else {
         return BasicAuth::Absent;

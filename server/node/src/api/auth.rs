@@ -1,0 +1,179 @@
+//! Authenticates requests by password, client certificate or host key, against the last published users.
+
+pub(crate) mod basic;
+mod passwords;
+#[cfg(test)]
+mod tests;
+
+use crate::api::App;
+use crate::api::error::{KeysError, request_error};
+use crate::budget::{Account, ConnectionClass};
+use crate::requests::{Published, Shared};
+use basic::BasicAuth;
+use berth_store::{Access, Auth, User, code};
+use http::{Extensions, HeaderMap};
+use std::sync::Arc;
+
+pub(crate) use passwords::{MAX_PASSWORD_BYTES, Passwords};
+
+/// Request extension with the verified client certificate's common name, used as the user name if there are
+/// no other credentials.
+#[derive(Clone, Debug)]
+pub(crate) struct CertificateName(pub(crate) Arc<str>);
+
+/// The credentials presented by a request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RequestCredentials<'a> {
+    headers: &'a HeaderMap,
+    cert_name: Option<&'a str>,
+    account: Option<&'a Arc<Account>>,
+}
+
+impl<'a> RequestCredentials<'a> {
+    pub(crate) fn new(headers: &'a HeaderMap, extensions: &'a Extensions) -> RequestCredentials<'a> {
+        RequestCredentials {
+            headers,
+            cert_name: extensions.get::<CertificateName>().map(|name| &*name.0),
+            account: extensions.get(),
+        }
+    }
+
+    fn promote(&self, class: ConnectionClass) {
+        self.account.inspect(|account| account.promote(class));
+    }
+}
+
+/// The authenticated identity of a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Principal {
+    /// A client without credentials.
+    Guest,
+    /// An authenticated user.
+    User(Arc<User>),
+}
+
+impl Principal {
+    pub(crate) fn is_allowed(&self, auth: &Auth, path: &[u8], access: Access, recursive: bool) -> bool {
+        match self {
+            Principal::Guest => auth.permits_guest(path, access),
+            Principal::User(user) => auth.permits(user, path, access, recursive),
+        }
+    }
+}
+
+/// Closes a watch when its client loses read permission.
+#[derive(Debug)]
+pub(crate) struct WatchGuard {
+    principal: Principal,
+    path: Box<[u8]>,
+    recursive: bool,
+    /// The auth state version at the last check.
+    auth_version: u64,
+}
+
+impl WatchGuard {
+    pub(crate) fn new(auth: &Auth, principal: Principal, path: &[u8], recursive: bool) -> WatchGuard {
+        WatchGuard {
+            principal,
+            path: path.into(),
+            recursive,
+            auth_version: auth.fingerprint(),
+        }
+    }
+
+    /// Whether the client may still receive events: its roles allow it, and its password has not changed.
+    pub(crate) fn permits(&mut self, shared: &Shared) -> bool {
+        let published = shared.published.load();
+        let auth = published.view.auth();
+        if auth.fingerprint() == self.auth_version {
+            return true;
+        }
+        let principal = match &self.principal {
+            Principal::Guest => Some(Principal::Guest),
+            Principal::User(before) => auth
+                .user(&before.name)
+                .filter(|now| now.hash == before.hash)
+                .map(|now| Principal::User(Arc::clone(now))),
+        };
+        let is_allowed =
+            |principal: &Principal| principal.is_allowed(auth, &self.path, Access::Read, self.recursive);
+        let permitted = !auth.is_enabled() || principal.as_ref().is_some_and(is_allowed);
+        self.auth_version = auth.fingerprint();
+        permitted
+    }
+}
+
+/// Whether the request carries a valid host key.
+pub(crate) fn is_host(app: &App, credentials: RequestCredentials<'_>) -> bool {
+    let key = app.hosts_key.as_ref();
+    let is_host = key.is_some_and(|key| key.authenticates(credentials.headers));
+    if is_host {
+        credentials.promote(ConnectionClass::Host);
+    }
+    is_host
+}
+
+/// Authenticates a user by Basic auth; `None` without credentials or if auth is disabled.
+pub(crate) async fn by_password(app: &App, headers: &HeaderMap) -> Result<Option<Arc<User>>, KeysError> {
+    let credentials = RequestCredentials {
+        headers,
+        cert_name: None,
+        account: None,
+    };
+    Ok(match principal(app, credentials).await?.1 {
+        Principal::Guest => None,
+        Principal::User(user) => Some(user),
+    })
+}
+
+/// Authenticates a request and returns the state to authorize against, reloaded after the slow password
+/// check. If auth is disabled, every client is a guest.
+pub(crate) async fn principal(
+    app: &App,
+    credentials: RequestCredentials<'_>,
+) -> Result<(Arc<Published>, Principal), KeysError> {
+    let published = app.handle.published();
+    let auth = published.view.auth();
+    if !auth.is_enabled() {
+        return Ok((published, Principal::Guest));
+    }
+    match basic::read(credentials.headers) {
+        BasicAuth::Absent => {
+            let principal = by_certificate(auth, credentials.cert_name);
+            Ok((published, principal))
+        }
+        BasicAuth::Malformed => Err(unauthorized()),
+        BasicAuth::Pair { name, password } => {
+            let hash = find_user(auth, &name).map(|user| user.hash.clone());
+            drop(published);
+            let verified = app.passwords.check(&name, &password, hash.as_deref()).await?;
+            let published = app.handle.published();
+            let user =
+                find_user(published.view.auth(), &name).filter(|user| hash.as_ref() == Some(&user.hash));
+            match user.map(Arc::clone) {
+                Some(user) if verified => {
+                    credentials.promote(ConnectionClass::User);
+                    Ok((published, Principal::User(user)))
+                }
+                Some(_) | None => {
+                    tracing::debug!(user = ?String::from_utf8_lossy(&name), "wrong user or password");
+                    Err(unauthorized())
+                }
+            }
+        }
+    }
+}
+
+fn find_user<'a>(auth: &'a Auth, name: &[u8]) -> Option<&'a Arc<User>> {
+    auth.user(str::from_utf8(name).ok()?)
+}
+
+/// As in etcd 3.4, a certificate that matches no user is treated as no credentials.
+pub(crate) fn by_certificate(auth: &Auth, cert_name: Option<&str>) -> Principal {
+    let user = cert_name.and_then(|name| auth.user(name));
+    user.map_or(Principal::Guest, |user| Principal::User(Arc::clone(user)))
+}
+
+pub(crate) fn unauthorized() -> KeysError {
+    request_error(code::UNAUTHORIZED, "Insufficient credentials").into()
+}

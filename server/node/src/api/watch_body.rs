@@ -1,0 +1,85 @@
+//! The response body of a v2 watch.
+
+use crate::api::auth::WatchGuard;
+use crate::budget::Charge;
+use crate::http::timeouts::ConnectionState;
+use crate::keys_render;
+use crate::requests::{Shared, WatchPayload, WatchReceiver};
+use bytes::Bytes;
+use http_body::Frame;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+/// A response body that streams watch events. It ends after a long poll's single event, when the client is
+/// too slow or loses read permission, or on shutdown.
+#[derive(Debug)]
+pub(crate) struct WatchBody {
+    receiver: WatchReceiver,
+    state: Arc<ConnectionState>,
+    shared: Arc<Shared>,
+    guard: Option<Box<WatchGuard>>,
+    _key: Charge,
+    /// The approximate number of watchers of the last event.
+    receivers: u32,
+    done: bool,
+}
+
+impl WatchBody {
+    pub(crate) fn new(
+        receiver: WatchReceiver,
+        state: Arc<ConnectionState>,
+        shared: Arc<Shared>,
+        guard: Option<Box<WatchGuard>>,
+        key: Charge,
+    ) -> WatchBody {
+        WatchBody {
+            receiver,
+            state,
+            shared,
+            guard,
+            _key: key,
+            receivers: 1,
+            done: false,
+        }
+    }
+
+    pub(crate) fn poll_frame(&mut self, context: &mut Context<'_>) -> Poll<Option<Frame<Bytes>>> {
+        if self.done {
+            return Poll::Ready(None);
+        }
+        let Some(notice) = ready!(self.receiver.events.poll_recv(context)) else {
+            self.done = true;
+            return Poll::Ready(None);
+        };
+        if let Some(guard) = &mut self.guard
+            && !guard.permits(&self.shared)
+        {
+            self.done = true;
+            return Poll::Ready(None);
+        }
+        self.done = notice.last;
+        let text = match notice.payload {
+            WatchPayload::Event(rendered) => {
+                self.receivers = rendered.receivers();
+                rendered.text()
+            }
+            WatchPayload::Progress(index) => keys_render::progress(index).into(),
+        };
+        Poll::Ready(Some(Frame::data(text)))
+    }
+
+    pub(crate) fn receivers(&self) -> u32 {
+        self.receivers
+    }
+
+    pub(crate) fn is_done(&self) -> bool {
+        self.done
+    }
+}
+
+impl Drop for WatchBody {
+    fn drop(&mut self) {
+        // The connection is idle again, so start its keep-alive timeout.
+        self.state.set_idle();
+    }
+}
