@@ -4,7 +4,8 @@
 
 use std::path::Path;
 
-use saphyr_parser::{Event, Parser, ScalarStyle, ScanError, Span};
+use berth_compose::YamlParser;
+use libyaml_safer::{Error, EventData, Mark, ScalarStyle};
 
 use crate::args::etcd::Setting;
 use crate::config_file;
@@ -15,11 +16,14 @@ const GROUPS: [(&str, &str); 2] = [
     ("peer-transport-security", "peer-"),
 ];
 
+/// A colon behind a private-use character, which makes libyaml read it as part of a string.
+const MARKED_COLON: &str = "\u{e000}:";
+
 /// Reads a file; the error names file, line and key.
 pub(crate) fn load(file: &Path) -> Result<Vec<Setting>, String> {
     let text = config_file::read(file)?;
     let mut reader = Reader {
-        tokens: Tokens::new(file, Parser::new_from_str(&text)),
+        tokens: Tokens::new(file, &text),
         settings: Vec::new(),
     };
     reader.document()?;
@@ -45,23 +49,25 @@ pub(crate) enum Token {
 
 /// A stream of YAML tokens from a file.
 #[derive(Debug)]
-pub(crate) struct Tokens<'a, E> {
+pub(crate) struct Tokens<'a> {
     file: &'a Path,
-    events: E,
+    text: &'a str,
+    parser: YamlParser,
     /// Line number of the last token.
     pub(crate) line: usize,
 }
 
-struct Reader<'a, E> {
-    tokens: Tokens<'a, E>,
+struct Reader<'a> {
+    tokens: Tokens<'a>,
     settings: Vec<Setting>,
 }
 
-impl<'a, 'i, E: Iterator<Item = Result<(Event<'i>, Span), ScanError>>> Tokens<'a, E> {
-    pub(crate) fn new(file: &'a Path, events: E) -> Self {
+impl<'a> Tokens<'a> {
+    pub(crate) fn new(file: &'a Path, text: &'a str) -> Self {
         Self {
             file,
-            events,
+            text,
+            parser: YamlParser::new(&mark_bare_ports(&strip_stray_tabs(text))),
             line: 1,
         }
     }
@@ -74,31 +80,33 @@ impl<'a, 'i, E: Iterator<Item = Result<(Event<'i>, Span), ScanError>>> Tokens<'a
     /// Returns the next token, or [`Token::End`] at end of file.
     pub(crate) fn next(&mut self) -> Result<Token, String> {
         loop {
-            let Some(event) = self.events.next() else {
-                return Ok(Token::End);
-            };
-            let (event, span) = match event {
+            let event = match self.parser.next_event() {
                 Ok(event) => event,
                 Err(error) => {
-                    self.line = error.marker().line();
-                    return self.error(error.info());
+                    self.line = error_line(self.text, &error);
+                    return self.error(error.problem());
                 }
             };
-            self.line = span.start.line();
-            let (token, anchor) = match event {
-                Event::Scalar(text, style, anchor, _) => {
-                    let null = style == ScalarStyle::Plain && is_null(&text);
-                    (Token::Text((!null).then(|| text.into_owned())), anchor)
+            self.line = line_of(event.start_mark);
+            let (token, anchor) = match event.data {
+                EventData::Scalar {
+                    value, style, anchor, ..
+                } => {
+                    let null = style == ScalarStyle::Plain && is_null(&value);
+                    (
+                        Token::Text((!null).then(|| value.replace(MARKED_COLON, ":"))),
+                        anchor,
+                    )
                 }
-                Event::SequenceStart(anchor, _) => (Token::List, anchor),
-                Event::MappingStart(anchor, _) => (Token::Mapping, anchor),
-                Event::Alias(_) => (Token::List, 1),
-                Event::SequenceEnd | Event::MappingEnd => (Token::Close, 0),
-                Event::DocumentStart(_) => (Token::Document, 0),
-                Event::StreamEnd => (Token::End, 0),
-                Event::Nothing | Event::StreamStart | Event::DocumentEnd => continue,
+                EventData::SequenceStart { anchor, .. } => (Token::List, anchor),
+                EventData::MappingStart { anchor, .. } => (Token::Mapping, anchor),
+                EventData::Alias { anchor } => (Token::List, Some(anchor)),
+                EventData::SequenceEnd | EventData::MappingEnd => (Token::Close, None),
+                EventData::DocumentStart { .. } => (Token::Document, None),
+                EventData::StreamEnd => (Token::End, None),
+                EventData::StreamStart { .. } | EventData::DocumentEnd { .. } => continue,
             };
-            if anchor != 0 {
+            if anchor.is_some() {
                 return self.error("anchors and aliases are not supported");
             }
             return Ok(token);
@@ -143,7 +151,7 @@ impl<'a, 'i, E: Iterator<Item = Result<(Event<'i>, Span), ScanError>>> Tokens<'a
     }
 }
 
-impl<'i, E: Iterator<Item = Result<(Event<'i>, Span), ScanError>>> Reader<'_, E> {
+impl Reader<'_> {
     /// Parses the single document, which must be empty or a mapping.
     fn document(&mut self) -> Result<(), String> {
         if self.tokens.enter_document("settings are lines of NAME: VALUE")? {
@@ -203,6 +211,58 @@ impl<'i, E: Iterator<Item = Result<(Event<'i>, Span), ScanError>>> Reader<'_, E>
     }
 }
 
+/// Removes tab indentation from blank lines and comments. YAML 1.2 allows it, but libyaml does not.
+fn strip_stray_tabs(text: &str) -> String {
+    let mut out = String::with_capacity(text.len());
+    for line in text.split_inclusive('\n') {
+        let rest = line.trim_start_matches([' ', '\t']);
+        let is_blank = line.contains('\t') && rest.trim_end().is_empty();
+        // After leading spaces, a `#` may be the content of a block scalar.
+        let is_comment = line.starts_with('\t') && rest.starts_with('#');
+        out.push_str(if is_blank || is_comment { rest } else { line });
+    }
+    out
+}
+
+/// Marks the colon of an address without a host. YAML 1.2 allows `[:80]` unquoted, but libyaml does not.
+fn mark_bare_ports(text: &str) -> String {
+    let mut parts = text.split(':');
+    let mut out = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let starts_value = out.ends_with([' ', '\t', '\n', '[', ',']);
+        let follows_quoted_key = out.trim_end().ends_with(['"', '\'']);
+        let is_port = starts_value && !follows_quoted_key && part.starts_with(|c: char| c.is_ascii_digit());
+        out.push_str(if is_port { MARKED_COLON } else { ":" });
+        out.push_str(part);
+    }
+    out
+}
+
+/// The 1-based line number of a parser position.
+fn line_of(mark: Mark) -> usize {
+    usize::try_from(mark.line).unwrap_or(usize::MAX).saturating_add(1)
+}
+
+/// The line to report for a syntax error. For a quoted string, this is the line of the opening quote.
+fn error_line(text: &str, error: &Error) -> usize {
+    let in_quotes = error
+        .context()
+        .is_some_and(|context| context.ends_with("quoted scalar"));
+    let mark = if in_quotes {
+        error.context_mark()
+    } else {
+        error.problem_mark()
+    };
+    if let Some(mark) = mark {
+        return line_of(mark);
+    }
+    // libyaml reports control characters without a line.
+    let is_invalid = |c: char| c.is_control() && !matches!(c, '\t' | '\r' | '\u{85}');
+    text.lines()
+        .position(|line| line.contains(is_invalid))
+        .map_or(1, |index| index + 1)
+}
+
 fn is_null(text: &str) -> bool {
     matches!(text, "" | "~" | "null" | "Null" | "NULL")
 }
@@ -213,7 +273,7 @@ mod tests {
 
     fn read(text: &str) -> String {
         let mut reader = Reader {
-            tokens: Tokens::new(Path::new("f"), Parser::new_from_str(text)),
+            tokens: Tokens::new(Path::new("f"), text),
             settings: Vec::new(),
         };
         match reader.document() {
@@ -261,6 +321,25 @@ mod tests {
             assert_eq!(read(text), expected, "{text}");
         }
         assert!(read("name: \"a\n").starts_with("f line "));
+    }
+
+    #[test]
+    fn syntax_errors_name_the_line() {
+        for text in ["a: 1\nb: \"x\nc: 2\n", "a: 1\nb: \u{0}\n", "a: 1\nb: c: d\n"] {
+            assert!(read(text).starts_with("f line 2: "), "{text}: {}", read(text));
+        }
+    }
+
+    #[test]
+    fn accepts_valid_yaml_that_libyaml_rejects() {
+        for (text, expected) in [
+            ("a: [:80, :53/udp,:1, h:2, ':3']", "a=:80,:53/udp,:1,h:2,:3"),
+            ("{a: :80, \"b\" :2, c: 'x :1'}", "a=:80 b=2 c=x :1"),
+            ("a: 1\n\t\n\t# comment\nb: 2", "a=1 b=2"),
+            ("a: [!t, x]\nb: hi!, there", "a=x b=hi!, there"),
+        ] {
+            assert_eq!(read(text), expected, "{text}");
+        }
     }
 
     #[test]

@@ -37,4 +37,4 @@ pub use service::{
     Build, BuildSecret, BuildSecretSource, Condition, Dependency, PullPolicy, SERVICE_CONTEXT_PREFIX,
     Service, shell_split,
 };
-pub use yaml::MAX_FILE_BYTES;
+pub use yaml::{MAX_FILE_BYTES, YamlParser};

@@ -2,13 +2,15 @@
 //!
 //! Both this parser and Docker's are ports of libyaml, so they accept and reject the same input.
 
+mod parser;
 mod tag_workaround;
 
 use std::collections::BTreeMap;
-use std::io::Read;
 use std::sync::Arc;
 
-use libyaml_safer::{Event, EventData, Parser, ScalarStyle};
+use libyaml_safer::{Event, EventData, ScalarStyle};
+
+pub use parser::YamlParser;
 
 use crate::error::{Result, SourceLocation};
 use crate::tree::{Map, MergeMode, Node, Value};
@@ -77,17 +79,9 @@ pub(crate) fn parse(file: &Arc<str>, text: &str) -> Result<Vec<Node>> {
         nodes: 0,
         documents: Vec::new(),
     };
-    let input = tag_workaround::insert_tabs(text);
-    // The parser requires a final newline.
-    let lacks_newline = !text.ends_with('\n');
-    let mut parser = Parser::new();
-    parser.set_input(
-        input
-            .as_bytes()
-            .chain(if lacks_newline { &b"\n"[..] } else { b"" }),
-    );
+    let mut parser = YamlParser::new(text);
     loop {
-        let mut event = parser.parse().map_err(|error| {
+        let event = parser.next_event().map_err(|error| {
             let mark = error.problem_mark().or(error.context_mark());
             let line = mark.map_or(0, |mark| line_of(mark.line));
             let (line, message) = explain(text, line, error.problem());
@@ -95,14 +89,6 @@ pub(crate) fn parse(file: &Arc<str>, text: &str) -> Result<Vec<Node>> {
         })?;
         if event.data == EventData::StreamEnd {
             break;
-        }
-        if let EventData::Scalar { value, style, .. } = &mut event.data {
-            tag_workaround::restore(value);
-            let is_block = matches!(style, ScalarStyle::Literal | ScalarStyle::Folded);
-            if lacks_newline && is_block && value.ends_with('\n') && event.end_mark.index > input.len() as u64
-            {
-                value.pop();
-            }
         }
         builder.handle_event(event)?;
     }
@@ -371,6 +357,7 @@ mod tests {
                 "a: x !y, \"!z,\"\nb: |\n  hi !you, there",
                 "{a@1:x !y, \"!z,\" b@2:\"hi !you, there\"}",
             ),
+            ("a: [!<x[y]>, z]", "{a@1:[null z]}"),
             ("a: |", "{a@1:\"\"}"),
             ("a: >-\n  x\n  y", "{a@1:\"x y\"}"),
             ("a: |\n  x\n", "{a@1:\"x\\n\"}"),

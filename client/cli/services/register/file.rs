@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use clap::{Arg, Args, Command, FromArgMatches};
-use saphyr_parser::{Event, Parser, ScanError, Span};
 use toml::de::{DeTable, DeValue};
 
 use crate::args::ServiceFlags;
@@ -46,7 +45,7 @@ fn read(file: &Path, text: &str, is_toml: bool) -> Result<Vec<ServiceFlags>, Str
     let entries = if is_toml {
         from_toml(file, text, &command)?
     } else {
-        from_yaml(Tokens::new(file, Parser::new_from_str(text)))?
+        from_yaml(Tokens::new(file, text))?
     };
     let mut found: Vec<ServiceFlags> = Vec::new();
     for entry in entries {
@@ -87,10 +86,7 @@ fn flag_of<'a>(command: &'a Command, flag: &str) -> Option<&'a Arg> {
     command.get_arguments().find(|arg| arg.get_long() == Some(flag))
 }
 
-fn from_yaml<'i, E>(mut tokens: Tokens<'_, E>) -> Result<Vec<Entry>, String>
-where
-    E: Iterator<Item = Result<(Event<'i>, Span), ScanError>>,
-{
+fn from_yaml(mut tokens: Tokens<'_>) -> Result<Vec<Entry>, String> {
     let mut entries: Vec<Entry> = Vec::new();
     if !tokens.enter_document(NOT_A_SERVICE)? {
         return Ok(entries);
@@ -125,10 +121,7 @@ where
 }
 
 /// The next key of a YAML mapping; `None` at its end.
-fn name<'i, E>(tokens: &mut Tokens<'_, E>) -> Result<Option<String>, String>
-where
-    E: Iterator<Item = Result<(Event<'i>, Span), ScanError>>,
-{
+fn name(tokens: &mut Tokens<'_>) -> Result<Option<String>, String> {
     match tokens.next()? {
         Token::Close => Ok(None),
         Token::Text(Some(name)) => Ok(Some(name)),

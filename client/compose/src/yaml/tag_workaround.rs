@@ -10,7 +10,13 @@ const TAG_TERMINATORS: [char; 5] = [',', '[', ']', '{', '}'];
 fn commas(text: &str, between: &str) -> Vec<usize> {
     let tag_end = |start: usize| {
         let rest = &text[start..];
-        let length = rest.find(|letter: char| letter.is_whitespace() || TAG_TERMINATORS.contains(&letter));
+        // A verbatim tag, `!<...>`, may contain brackets.
+        let terminators: &[char] = if rest.starts_with("!<") {
+            &[',']
+        } else {
+            &TAG_TERMINATORS
+        };
+        let length = rest.find(|letter: char| letter.is_whitespace() || terminators.contains(&letter));
         start + length.unwrap_or(rest.len())
     };
     let ends = text.match_indices('!').map(|(at, _)| tag_end(at));
@@ -21,6 +27,7 @@ fn commas(text: &str, between: &str) -> Vec<usize> {
                 .is_some_and(|rest| rest.starts_with(','))
         })
         .collect();
+    found.sort_unstable();
     found.dedup();
     found
 }

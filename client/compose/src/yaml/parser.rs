@@ -1,0 +1,58 @@
+//! Wraps `libyaml_safer` with guards against the inputs that make it panic.
+
+use std::fmt;
+use std::io::Cursor;
+
+use libyaml_safer::{Error, Event, EventData, Parser, ScalarStyle};
+
+use super::tag_workaround;
+
+/// A YAML event parser, shared by Compose files and the CLI's config files.
+pub struct YamlParser {
+    parser: Parser<Cursor<String>>,
+    /// Offset of the final newline, if it had to be appended.
+    added_newline: Option<u64>,
+}
+
+impl YamlParser {
+    /// Creates a parser over a copy of `text`.
+    pub fn new(text: &str) -> Self {
+        let mut input = tag_workaround::insert_tabs(text).into_owned();
+        // The parser requires a final newline.
+        let added_newline = (!input.ends_with('\n')).then_some(input.len() as u64);
+        if added_newline.is_some() {
+            input.push('\n');
+        }
+        let mut parser = Parser::new();
+        parser.set_input(Cursor::new(input));
+        Self {
+            parser,
+            added_newline,
+        }
+    }
+
+    /// Returns the next event, or `StreamEnd` at the end of the input.
+    ///
+    /// # Errors
+    /// Fails on invalid YAML.
+    pub fn next_event(&mut self) -> Result<Event, Error> {
+        let mut event = self.parser.parse()?;
+        let has_added_newline = self
+            .added_newline
+            .is_some_and(|offset| event.end_mark.index > offset);
+        if let EventData::Scalar { value, style, .. } = &mut event.data {
+            tag_workaround::restore(value);
+            let is_block = matches!(style, ScalarStyle::Literal | ScalarStyle::Folded);
+            if is_block && has_added_newline && value.ends_with('\n') {
+                value.pop();
+            }
+        }
+        Ok(event)
+    }
+}
+
+impl fmt::Debug for YamlParser {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("YamlParser").finish_non_exhaustive()
+    }
+}
