@@ -13,6 +13,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use berth_wire::etcd::{ErrorBody, Event, Version};
 use http::header::{AUTHORIZATION, HeaderName, HeaderValue};
 use http::{Method, StatusCode};
@@ -203,7 +205,7 @@ impl EtcdClient {
     /// Sends HTTP Basic credentials with every request.
     #[must_use]
     pub fn with_user(mut self, name: &str, password: &str) -> Self {
-        let credentials = format!("Basic {}", call::base64(format!("{name}:{password}").as_bytes()));
+        let credentials = format!("Basic {}", BASE64_STANDARD.encode(format!("{name}:{password}")));
         // Base64 is always a valid header value.
         self.authorization = HeaderValue::from_str(&credentials).ok();
         self

@@ -1,5 +1,7 @@
 //! Container filesystem endpoints: stat, archive download and upload, diff and commit.
 
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use berth_wire::docker::{FileChange, IdResponse, PathStat};
 use http::Method;
 use tokio::io::AsyncRead;
@@ -46,7 +48,9 @@ impl EngineClient {
             .and_then(|value| value.to_str().ok());
         match header {
             Some(text) => {
-                let bytes = base64(text).ok_or_else(|| self.transport.unexpected(&reply))?;
+                let bytes = BASE64_STANDARD
+                    .decode(text)
+                    .map_err(|_| self.transport.unexpected(&reply))?;
                 let stat = serde_json::from_slice(&bytes);
                 stat.map(Some).map_err(|_| self.transport.unexpected(&reply))
             }
@@ -146,55 +150,4 @@ fn archive_path(container: &str, path: &str, flags: &[&str]) -> String {
         query.flag(flag, true);
     }
     query.append_to(&format!("{API}/containers/{}/archive", escape(container)))
-}
-
-/// Decodes padded base64 (RFC 4648, section 4); `None` if invalid.
-fn base64(text: &str) -> Option<Vec<u8>> {
-    let digits = text.trim_end_matches('=');
-    if !text.len().is_multiple_of(4) || text.len() - digits.len() > 2 {
-        return None;
-    }
-    let mut bytes = Vec::with_capacity(digits.len() * 3 / 4);
-    let (mut gathered, mut bits) = (0_u32, 0_u32);
-    for digit in digits.bytes() {
-        let value = match digit {
-            b'A'..=b'Z' => digit - b'A',
-            b'a'..=b'z' => digit - b'a' + 26,
-            b'0'..=b'9' => digit - b'0' + 52,
-            b'+' => 62,
-            b'/' => 63,
-            _ => return None,
-        };
-        gathered = (gathered << 6 | u32::from(value)) & 0xfff;
-        bits += 6;
-        if bits >= 8 {
-            bits -= 8;
-            bytes.push(u8::try_from(gathered >> bits & 0xff).ok()?);
-        }
-    }
-    Some(bytes)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::base64;
-
-    #[test]
-    fn base64_decoding_follows_rfc_4648() {
-        for (coded, plain) in [
-            ("", Some("")),
-            ("Zg==", Some("f")),
-            ("Zm8=", Some("fo")),
-            ("Zm9v", Some("foo")),
-            ("Zm9vYg==", Some("foob")),
-            ("Zm9", None),
-            ("Zm9v====", None),
-            ("Zm9*", None),
-            ("=m9v", None),
-        ] {
-            let wanted = plain.map(|text| text.as_bytes().to_vec());
-            assert_eq!(base64(coded), wanted, "{coded}");
-        }
-        assert_eq!(base64("//77"), Some(vec![0xff, 0xfe, 0xfb]));
-    }
 }

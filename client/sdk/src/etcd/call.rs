@@ -219,25 +219,6 @@ fn encoded(pairs: &BTreeMap<&'static str, String>) -> String {
     text
 }
 
-/// Base64 with the standard alphabet and padding.
-pub(super) fn base64(bytes: &[u8]) -> String {
-    const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut text = String::new();
-    for group in bytes.chunks(3) {
-        let bits = (0..3).fold(0_usize, |bits, at| {
-            bits << 8 | usize::from(group.get(at).copied().unwrap_or(0))
-        });
-        for at in 0..4 {
-            if at <= group.len() {
-                text.push(char::from(DIGITS[bits >> (18 - 6 * at) & 63]));
-            } else {
-                text.push('=');
-            }
-        }
-    }
-    text
-}
-
 impl EtcdClient {
     /// Tries each member in order until one responds. A store error is not retried.
     ///
@@ -311,18 +292,5 @@ mod tests {
             encoded(call.form.as_ref().expect("a form")),
             "ttl=5&value=x+y%26z"
         );
-    }
-
-    #[test]
-    fn base64_is_padded() {
-        for (text, wanted) in [
-            ("", ""),
-            ("f", "Zg=="),
-            ("fo", "Zm8="),
-            ("foo", "Zm9v"),
-            ("root:x", "cm9vdDp4"),
-        ] {
-            assert_eq!(base64(text.as_bytes()), wanted);
-        }
     }
 }
