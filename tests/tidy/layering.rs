@@ -9,8 +9,9 @@ use crate::{expect_none, files, read};
 const ENGINE_LAYERS: [&str; 4] = ["model", "host", "service", "builder"];
 
 /// Crates whose module graph must be acyclic, with the number of path segments that identify a module.
-const ACYCLIC_CRATES: [(&str, usize); 6] = [
+const ACYCLIC_CRATES: [(&str, usize); 7] = [
     ("client/cli", 1),
+    ("client/compose/src", 1),
     ("runtime/cluster/src", 1),
     ("runtime/engine/src", 2),
     ("runtime/buildkit/src", 1),

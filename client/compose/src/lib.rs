@@ -4,6 +4,8 @@
 //! This crate does no I/O: [`LoadEnvironment`] supplies files and variables, and the caller executes the plans.
 #![forbid(unsafe_code)]
 
+mod context;
+mod definitions;
 mod document;
 mod dotenv;
 mod error;
@@ -25,6 +27,7 @@ mod top_level;
 mod tree;
 mod yaml;
 
+pub use definitions::{Network, Volume};
 pub use error::{ComposeError, SourceLocation};
 pub use load::{LoadEnvironment, LoadOptions};
 pub use mounts::Upload;
@@ -32,7 +35,7 @@ pub use plan::{
     Call, ContainerAction, DownOptions, ExistingResources, ImageRemoval, OneOff, Plan, Recreate, Step,
     UpOptions, is_unknown, number_of, service_of,
 };
-pub use project::{Network, Project, Volume};
+pub use project::Project;
 pub use service::{
     Build, BuildSecret, BuildSecretSource, Condition, Dependency, PullPolicy, SERVICE_CONTEXT_PREFIX,
     Service, shell_split,

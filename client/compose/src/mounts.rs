@@ -6,11 +6,11 @@ use std::path::Path;
 use berth_wire::docker::{BindOptions, Empty, Mount, PathSet, TmpfsOptions, VolumeOptions};
 use berth_wire::size;
 
+use crate::definitions::{Content, Volume};
 use crate::error::{Result, SourceLocation};
 use crate::fields::Fields;
 use crate::interpolate::Warnings;
 use crate::paths::{clean_path, is_path};
-use crate::project::{Content, Volume};
 use crate::tree::{Map, Node, Value};
 
 /// Mount propagation modes.

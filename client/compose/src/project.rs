@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use berth_wire::docker::{NetworkCreate, VolumeCreate};
-
+use crate::context::Context;
+use crate::definitions::{Network, Volume};
 use crate::error::{ComposeError, Result, SourceLocation};
 use crate::fields::Fields;
 use crate::interpolate::Warnings;
-use crate::load::{FileVariables, LoadEnvironment, LoadOptions, LoadedFiles, Loader};
+use crate::load::{LoadEnvironment, LoadOptions, LoadedFiles, Loader};
 use crate::service::Service;
 use crate::top_level::{configs_or_secrets, networks, volumes};
 use crate::tree::{Map, Node, Value};
@@ -37,52 +37,6 @@ pub struct Project {
     /// The merged top-level mapping of all files.
     pub(crate) top: Map,
 }
-
-/// A network of a project.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub struct Network {
-    /// The network is managed outside the project, which never creates or removes it.
-    pub external: bool,
-    /// The create request, with the network's name in the engine.
-    pub create: NetworkCreate,
-}
-
-/// A volume of a project.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub struct Volume {
-    /// The volume is managed outside the project, which never creates or removes it.
-    pub external: bool,
-    /// The create request, with the volume's name in the engine.
-    pub create: VolumeCreate,
-}
-
-/// The source of a config or secret.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Content {
-    File(String),
-    Text(String),
-    /// The content is unavailable, for the given reason.
-    Missing(String),
-}
-
-/// Project-level data needed to parse a service.
-pub(crate) struct Context<'a> {
-    pub(crate) environment: &'a dyn LoadEnvironment,
-    pub(crate) warnings: &'a Warnings,
-    pub(crate) file_vars: &'a FileVariables,
-    pub(crate) project: &'a str,
-    pub(crate) separator: char,
-    pub(crate) directory: &'a Path,
-    /// Names of all services, including those in inactive profiles.
-    pub(crate) services: &'a BTreeSet<String>,
-    pub(crate) networks: &'a BTreeMap<String, Network>,
-    pub(crate) volumes: &'a BTreeMap<String, Volume>,
-    pub(crate) configs: &'a BTreeMap<String, Content>,
-    pub(crate) secrets: &'a BTreeMap<String, Content>,
-}
-
-/// The network for services that specify none.
-pub(crate) const DEFAULT: &str = "default";
 
 /// The unparsed service definitions, by name.
 fn service_nodes(services: Option<Node>, top: &Map) -> Result<Map> {

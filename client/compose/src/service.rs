@@ -15,10 +15,11 @@ pub(crate) use dependencies::ContainerRef;
 pub use dependencies::{Condition, Dependency};
 pub use process::shell_split;
 
+use crate::context::Context;
+use crate::definitions::DEFAULT;
 use crate::error::{Result, SourceLocation};
 use crate::fields::Fields;
 use crate::mounts::{Mounts, Upload};
-use crate::project::{Context, DEFAULT};
 use crate::tree::Node;
 
 /// A service of a project.

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use berth_wire::docker::{IpamConfig, NetworkCreate, NetworkIpam, VolumeCreate};
 
+use crate::definitions::{Content, DEFAULT, Network, Volume};
 use crate::error::Result;
 use crate::fields::Fields;
 use crate::load::{FileVariables, LoadEnvironment};
 use crate::names;
-use crate::project::{Content, DEFAULT, Network, Volume};
 use crate::tree::Node;
 
 /// Parses `external: true` or the legacy `external: {name: NAME}`.

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use crate::context::Context;
+use crate::definitions::Content;
 use crate::error::Result;
 use crate::fields::Fields;
-use crate::project::{Content, Context};
 use crate::tree::Node;
 
 /// How an image is built.

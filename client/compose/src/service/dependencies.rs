@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use berth_wire::docker::HostConfig;
 
+use crate::context::Context;
 use crate::error::{Result, SourceLocation};
 use crate::fields::Fields;
-use crate::project::Context;
 
 /// The state that a dependency must reach (`depends_on.condition`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,9 +6,9 @@ use std::path::Path;
 use berth_wire::docker::{DeviceMapping, HostConfig, LogConfig, Words};
 use berth_wire::ports::Ports;
 
+use crate::context::Context;
 use crate::error::{Result, SourceLocation};
 use crate::fields::Fields;
-use crate::project::Context;
 use crate::tree::{Node, Value};
 
 pub(super) fn read(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<HostConfig> {

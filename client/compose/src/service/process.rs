@@ -5,11 +5,11 @@ use std::path::Path;
 
 use berth_wire::docker::{ContainerConfig, HealthConfig, Words};
 
+use crate::context::Context;
 use crate::dotenv::{self, Variable};
 use crate::error::{Result, SourceLocation};
 use crate::fields::Fields;
 use crate::interpolate::Variables;
-use crate::project::Context;
 use crate::tree::{Node, Value};
 
 /// Nanoseconds in a second.

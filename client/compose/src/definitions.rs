@@ -1,0 +1,33 @@
+//! The top-level definitions that services refer to: networks, volumes, configs and secrets.
+
+use berth_wire::docker::{NetworkCreate, VolumeCreate};
+
+/// The network for services that specify none.
+pub(crate) const DEFAULT: &str = "default";
+
+/// A network of a project.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Network {
+    /// The network is managed outside the project, which never creates or removes it.
+    pub external: bool,
+    /// The create request, with the network's name in the engine.
+    pub create: NetworkCreate,
+}
+
+/// A volume of a project.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Volume {
+    /// The volume is managed outside the project, which never creates or removes it.
+    pub external: bool,
+    /// The create request, with the volume's name in the engine.
+    pub create: VolumeCreate,
+}
+
+/// The source of a config or secret.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Content {
+    File(String),
+    Text(String),
+    /// The content is unavailable, for the given reason.
+    Missing(String),
+}
