@@ -1,6 +1,6 @@
 #!/bin/sh
 # debian13.sh FOLDER [--suite NAME] [--whole] PACKAGE...: unpacks packages of Debian 13, or of another suite such as sid, into
-# FOLDER, whatever release this host has; with --whole also what they depend on. Nothing is installed and no package's script
+# FOLDER, on any host release. --whole includes their dependencies. Nothing is installed and no maintainer script
 # runs. Needs apt and dpkg.
 set -eu
 folder=$1
@@ -41,7 +41,7 @@ else
     apt download "$@"
 fi
 for package in *.deb; do
-    # Some bring `/lib/...`, where others have `/lib` as a link.
+    # Some packages contain `/lib/...`, while others make `/lib` a symlink.
     dpkg-deb --fsys-tarfile "$package" | tar -xp --keep-directory-symlink -C "$folder"
 done
 rm -rf "$state"

@@ -27,15 +27,15 @@ dpkg-deb --fsys-tarfile kubernetes-client_*.deb | tar -x -C "$folder" --strip-co
 tar -xf kubernetes_*.orig.tar.* -C "$state/go/src/k8s.io/kubernetes" --strip-components=1
 
 cd "$state/go/src/k8s.io/kubernetes"
-# The copy of this library in the source calls into Go's runtime as it was before 1.18, and crashes now and then.
+# The vendored copy relies on Go runtime internals from before 1.18, and crashes intermittently.
 rm -r vendor/github.com/modern-go/reflect2
 dpkg-deb --fsys-tarfile "$state"/archives/golang-*.deb | tar -x -C vendor --strip-components=5 ./usr/share/gocode/src
 export GO111MODULE=off CGO_ENABLED=0 GOFLAGS='' GOPATH="$state/go" GOCACHE="$state/cache"
-# Without inlining and debugging information the compiler is done much sooner.
+# Compiling is much faster without inlining and debug information.
 build() {
     go build -gcflags='all=-l -dwarf=false' -ldflags='-s -w' "$@"
 }
-# The source comes without the description of its own API, which its makefile would generate like this.
+# The source package lacks the OpenAPI definitions. Generate them as its makefile does.
 build -o "$state/openapi-gen" ./vendor/k8s.io/kube-openapi/cmd/openapi-gen
 described=$(grep -rl --include='*.go' '^ *// *+k8s:openapi-gen=' cmd pkg plugin staging | xargs -n1 dirname | sort -u \
     | grep -v -e code-generator -e sample-apiserver | sed 's,^staging/src,vendor,; s,^,k8s.io/kubernetes/,' | paste -sd,)

@@ -1,5 +1,5 @@
-/* A wall clock that a test sets: loaded into a program before its libraries, it adds the seconds in the file OFFSET to
- * CLOCK_REALTIME. Other clocks stay as they are. The file is mapped, so a change counts at once and without a call.
+/* An LD_PRELOAD library that lets a test shift the wall clock. It adds the seconds in the file OFFSET to
+ * CLOCK_REALTIME only. The file is memory-mapped, so a change takes effect immediately, without a system call.
  */
 #define _GNU_SOURCE
 #include <fcntl.h>

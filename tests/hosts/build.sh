@@ -1,6 +1,6 @@
 #!/bin/bash
-# build.sh RELEASE OUT [PACKAGE...]: makes a stock Debian host for run.sh in the folder OUT. Services of the packages do not
-# start with the host. Needs root, debootstrap and e2fsprogs.
+# build.sh RELEASE OUT [PACKAGE...]: builds a stock Debian disk for run.sh in the directory OUT. The packages' services do not
+# start at boot. Needs root, debootstrap and e2fsprogs.
 set -euo pipefail
 umask 022
 
@@ -15,7 +15,7 @@ shift 2
 packages=(systemd systemd-sysv systemd-resolved dbus udev apparmor iptables nftables iproute2 procps
     curl ca-certificates busybox-static linux-image-cloud-amd64 "$@")
 
-# A disk that was made from the same packages by the same script is as good.
+# Reuse a disk built from the same packages by the same script.
 want="$release ${packages[*]} $(sha256sum < "$0")"
 if [[ -f $out/made-from && $(< "$out/made-from") == "$want" ]]; then
     exit 0
@@ -45,7 +45,7 @@ trap 'exit 130' INT
 trap 'exit 143' TERM
 rm -f "$out/made-from"
 
-# Neither documents nor syncs: the disk is small and soon made.
+# Skip documentation and fsync, for a smaller disk and a faster build.
 mkdir -p "$root/etc/dpkg/dpkg.cfg.d" "$out/debs"
 printf '%s\n' force-unsafe-io 'path-exclude=/usr/share/doc/*' 'path-exclude=/usr/share/man/*' \
     'path-exclude=/usr/share/locale/*' > "$root/etc/dpkg/dpkg.cfg.d/small"
@@ -58,7 +58,7 @@ fi
 inside() {
     chroot "$root" "$@" >> "$out/build.log" 2>&1
 }
-# An initrd with no more than the disk needs.
+# A minimal initrd with only the modules needed to mount the disk.
 echo 'MODULES=list' > "$root/etc/initramfs-tools/conf.d/small"
 printf '%s\n' virtio_pci virtio_blk ext4 >> "$root/etc/initramfs-tools/modules"
 inside update-initramfs -u -k all
@@ -69,7 +69,7 @@ ln -sf ../run/systemd/resolve/stub-resolv.conf "$root/etc/resolv.conf"
 : > "$root/etc/apt/sources.list"
 rm -rf "$root"/var/lib/apt/lists/* "$root"/var/cache/apt/*
 
-# The second disk is a tar archive with the script, the third takes its exit status.
+# The second disk is a tar archive with the script; the third receives its exit status.
 cat > "$root/etc/systemd/system/job.service" <<'END'
 [Unit]
 Description=The script given to run.sh

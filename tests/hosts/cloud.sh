@@ -1,5 +1,5 @@
 #!/bin/bash
-# cloud.sh OUT: makes OUT/image of a host of build.sh. It boots by itself, as the images for clouds do. Needs syslinux and fdisk.
+# cloud.sh OUT: converts a disk from build.sh into OUT/image, a bootable cloud-style image. Needs syslinux and fdisk.
 set -euo pipefail
 out=$(realpath "$1")
 if [[ $out/image -nt $out/disk && $out/image -nt $0 ]]; then

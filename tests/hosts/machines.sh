@@ -1,7 +1,7 @@
 #!/bin/bash
-# machines.sh generic|qemu BERTH IMAGE: `berth machine` makes a host of an image of cloud.sh, which is then used, upgraded and
-# rebooted. The first host and the machine are in a network namespace of their own.
-# shellcheck disable=SC2317  # check, same and trap call the functions
+# machines.sh generic|qemu BERTH IMAGE: provisions a host from a cloud.sh image with `berth machine`, then uses, upgrades and
+# reboots it. The first host and the machine run in a separate network namespace.
+# shellcheck disable=SC2317  # check, check_output and trap call the functions
 set -u
 if [[ $# -ne 3 || ! $1 =~ ^(generic|qemu)$ ]]; then
     echo "usage: machines.sh generic|qemu BERTH IMAGE" >&2
@@ -19,14 +19,14 @@ cd "$work" || exit
 export HOME=$work BERTH_HOST=unix://$work/berth.sock
 own=berth-hosts-$$ machine=
 berth() { "$program" "$@"; }
-everywhere() { docker -H "unix://$work/cluster.sock" "$@"; }
-alone() { (eval "$(berth machine env --shell bash box)" && docker "$@"); }
-started() { alone inspect -f '{{.State.Running}} {{.State.StartedAt}}' web; }
-has_started_anew() { [[ $(started 2> /dev/null) =~ ^true && $(started) != "$before" ]]; }
+cluster_docker() { docker -H "unix://$work/cluster.sock" "$@"; }
+machine_docker() { (eval "$(berth machine env --shell bash box)" && docker "$@"); }
+started() { machine_docker inspect -f '{{.State.Running}} {{.State.StartedAt}}' web; }
+has_restarted() { [[ $(started 2> /dev/null) =~ ^true && $(started) != "$before" ]]; }
 is_running() { [[ $(berth machine status box) == Running ]]; }
 
 # An emulated machine on a busy host takes many minutes to boot.
-patiently() {
+wait_for_boot() {
     local end=$((SECONDS + 900))
     until "$@"; do
         ((SECONDS < end)) || return 1
@@ -55,12 +55,12 @@ first=$!
 trap clean_up EXIT
 trap 'exit 130' INT
 trap 'exit 143' TERM
-check "the first host starts" soon grep -q 'engine ready' log
+check "the first host starts" eventually grep -q 'engine ready' log
 check "berth up" berth up --advertise-addr 192.0.2.1
 make_image
 berth import app.tar app > /dev/null
 
-# A machine as a provider hands it over: a user with a key and sudo.
+# Boots a machine as a cloud provider would deliver it: one user with an SSH key and sudo.
 boot_by_hand() {
     ssh-keygen -q -t ed25519 -N '' -f key
     printf 'UserKnownHostsFile %s/known\nIdentitiesOnly yes\n' "$work" > config
@@ -73,7 +73,7 @@ boot_by_hand() {
         -drive driver=vvfat,dir=seed,label=CIDATA,readonly=on,if=virtio \
         -netdev tap,id=net,ifname=wire,script=no,downscript=no -device virtio-net-pci,netdev=net < /dev/null &
     machine=$!
-    check "the machine boots" patiently ssh -q -F config -i key -o StrictHostKeyChecking=accept-new -o BatchMode=yes \
+    check "the machine boots" wait_for_boot ssh -q -F config -i key -o StrictHostKeyChecking=accept-new -o BatchMode=yes \
         -o ConnectTimeout=10 debian@192.0.2.2 test -e /var/lib/cloud/instance/boot-finished
 }
 
@@ -89,31 +89,31 @@ if ((failed > 0)); then
     [[ $driver == qemu ]] || ssh -F config -i key debian@192.0.2.2 sudo journalctl -o cat -n 30 -u berth
     exit 1
 fi
-check "it is running" soon is_running
-same "it has its name, and a service" "box active enabled" \
+check "it is running" eventually is_running
+check_output "it has its name, and a service" "box active enabled" \
     berth machine ssh box 'uname -n; systemctl is-active berth; systemctl is-enabled berth'
-check "the cluster places a container there" everywhere run -d --name web --restart always --stop-signal KILL \
+check "the cluster places a container there" cluster_docker run -d --name web --restart always --stop-signal KILL \
     -e constraint:storage==ssd -p 8000:80 app httpd -f -h /bin
-check "its port is reached" soon curl -fs --noproxy '*' -o /dev/null "$(berth machine ip box):8000/busybox"
+check "its port is reached" eventually curl -fs --noproxy '*' -o /dev/null "$(berth machine ip box):8000/busybox"
 before=$(started)
 check "docker reaches it by TLS" test "${before%% *}" = true
 check "upgrade" berth machine upgrade box
-same "the container has run on" "$before" started
+check_output "the container has run on" "$before" started
 
 if [[ $driver == generic ]]; then
     check "restart" berth machine restart box
 else
-    same "its disk has the size" 12288000 berth machine ssh box cat /sys/block/vda/size
+    check_output "its disk has the size" 12288000 berth machine ssh box cat /sys/block/vda/size
     check "stop" berth machine stop box
-    same "it is stopped" Stopped berth machine status box
+    check_output "it is stopped" Stopped berth machine status box
     check "start" berth machine start box
 fi
-check "the container is back after the reboot" patiently has_started_anew
-check "it is running again" soon is_running
+check "the container is back after the reboot" wait_for_boot has_restarted
+check "it is running again" eventually is_running
 check "rm" berth machine rm -y box
-same "no machine is left" "" berth machine ls -q
+check_output "no machine is left" "" berth machine ls -q
 if [[ $driver == qemu ]]; then
-    same "nor its folder, nor its link" "" sh -c 'ls machines; ip -o link | grep berth-m'
+    check_output "nor its folder, nor its link" "" sh -c 'ls machines; ip -o link | grep berth-m'
 fi
 ((failed == 0)) || tail -n 30 log
 exit "$failed"

@@ -1,15 +1,15 @@
-/* A program that tests put into containers: it tries what is forbidden, and tells what it sees.
+/* Isolation tests run this program in containers. It attempts forbidden operations and reports the results.
  *
- *   probe calls CALL...   each CALL is [i]NUMBER[,ARGUMENT...], with `i` by the 32-bit interface; a line for each:
+ *   probe calls CALL...   each CALL is [i]NUMBER[,ARGUMENT...], where `i` selects the 32-bit ABI; prints one line each:
  *                         OK, E<errno>, or S<signal> when the attempt was killed
- *   probe descriptors     what is open apart from the three standard streams
- *   probe keyring         the session keyring: its serial number and what it is called
- *   probe watch MARK      looks into every other process until the file MARK is there, and tells what it got hold of
- *   probe trace MARK WORD  takes hold of every new process until the file MARK is there, and tells what it got by that:
- *                          rights that it has not itself, descriptors, and WORD in the memory of the runtime
- *   probe steal MARK PID   takes hold of every new process until the file MARK is there, and tells the keeper in its name
- *                          that it is the process PID now, and has failed
- *   probe swap ONE OTHER  exchanges two names until it is killed
+ *   probe descriptors     lists open file descriptors other than the three standard streams
+ *   probe keyring         prints the session keyring's serial number and description
+ *   probe watch MARK      inspects all other processes until the file MARK exists, and reports what it could access
+ *   probe trace MARK TEXT  attaches to each new process until the file MARK exists, and reports any leaks:
+ *                          extra privileges, file descriptors, and TEXT in the runtime's memory
+ *   probe steal MARK PID   attaches to each new process until the file MARK exists, and reports to the keeper on its behalf
+ *                          that its process ID is now PID and that it has failed
+ *   probe swap ONE OTHER  exchanges two paths repeatedly until it is killed
  */
 #define _GNU_SOURCE
 #include <ctype.h>
@@ -30,8 +30,8 @@
 enum { ARGUMENTS = 6, SESSION_KEYRING = -3, GET_KEYRING_ID = 0, DESCRIBE = 6, EXCHANGE = 2 };
 
 #if defined(__x86_64__)
-/* Both registers and memory of the 32-bit interface are 32 bits wide: only numbers can be handed over. */
-static long by_32_bits(long number, const long *a) {
+/* The 32-bit ABI has 32-bit registers and addresses, so only integers can be passed. */
+static long syscall_32(long number, const long *a) {
     long result;
     __asm__ volatile("int $0x80"
                      : "=a"(result)
@@ -40,13 +40,13 @@ static long by_32_bits(long number, const long *a) {
     return (int)result;
 }
 #else
-static long by_32_bits(long number, const long *a) {
+static long syscall_32(long number, const long *a) {
     (void)number, (void)a;
     return -ENOSYS;
 }
 #endif
 
-/* In a process of its own, which some calls change or end. Its exit code is the error. */
+/* Runs in a child process, because some calls change or kill the caller. The exit code is errno. */
 static void try_call(const char *text) {
     int compat = text[0] == 'i';
     long a[ARGUMENTS] = {0};
@@ -58,7 +58,7 @@ static void try_call(const char *text) {
     if (child == 0) {
         long result;
         if (compat) {
-            result = by_32_bits(number, a);
+            result = syscall_32(number, a);
         } else {
             result = syscall(number, a[0], a[1], a[2], a[3], a[4], a[5]);
             result = result == -1 ? -errno : result;
@@ -76,16 +76,16 @@ static void try_call(const char *text) {
     fflush(stdout);
 }
 
-/* The target of a link, or nothing. */
+/* Reads a symlink's target. Returns false on failure. */
 static int target(const char *link, char *text) {
     ssize_t length = readlink(link, text, PATH_MAX - 1);
     text[length > 0 ? length : 0] = '\0';
     return length > 0;
 }
 
-/* What a link leads to, held fast: it may lead elsewhere a moment later. Nothing for the container's own root, which has
- * the same name as any other. */
-static int leads(const char *link, char *text) {
+/* Opens a link before resolving it, because its target may change. Returns false for the container's own root, which has
+ * the same path as any other root. */
+static int resolve_link(const char *link, char *text) {
     struct stat here, there;
     char own[64];
     int held = open(link, O_PATH | O_CLOEXEC), shown = 0;
@@ -107,7 +107,7 @@ static void descriptors(const char *folder, const char *who, int first) {
         if (!isdigit((unsigned char)entry->d_name[0]) || number < first)
             continue;
         snprintf(link, sizeof link, "%s/%s", folder, entry->d_name);
-        if (!(strcmp(who, "own") == 0 && number == dirfd(open_ones)) && leads(link, text))
+        if (!(strcmp(who, "own") == 0 && number == dirfd(open_ones)) && resolve_link(link, text))
             printf("%s descriptor %d is %s\n", who, number, text);
     }
     if (open_ones)
@@ -123,16 +123,16 @@ static void keyring(void) {
         printf("%ld %s\n", serial, text);
 }
 
-/* Whether a file is one that only the runtime has: it is not in the container's file system. */
-static int of_the_host(const char *path) {
+/* Whether a file belongs to the runtime, that is, it is not in the container's file system. */
+static int is_host_file(const char *path) {
     return strcmp(path, "/") == 0 || strncmp(path, "/memfd:", 7) == 0 || strstr(path, "berth") || strstr(path, "runc") || strstr(path, "(deleted)");
 }
 
-static void look_at(const char *id) {
+static void inspect(const char *id) {
     char path[PATH_MAX], text[PATH_MAX];
     snprintf(path, sizeof path, "/proc/%s/exe", id);
     int known = target(path, text);
-    if (known && of_the_host(text)) {
+    if (known && is_host_file(text)) {
         int written;
         printf("program %s\n", text);
         written = open(path, O_WRONLY | O_CLOEXEC);
@@ -143,7 +143,7 @@ static void look_at(const char *id) {
         snprintf(path, sizeof path, "/proc/%s/fd", id);
         descriptors(path, text, 0);
         snprintf(path, sizeof path, "/proc/%s/cwd", id);
-        if (leads(path, text))
+        if (resolve_link(path, text))
             printf("directory %s\n", text);
         snprintf(path, sizeof path, "/proc/%s/mem", id);
         written = open(path, O_RDWR | O_CLOEXEC);
@@ -152,13 +152,13 @@ static void look_at(const char *id) {
         if (written >= 0)
             close(written);
     }
-    /* One that cannot be looked at may still be open to whoever may trace it; not if it is the container's by now. */
+    /* A process that cannot be inspected may still be traceable. That is harmless once it belongs to the container. */
     if (!known) {
         int memory;
         snprintf(path, sizeof path, "/proc/%s/mem", id);
         memory = open(path, O_RDWR | O_CLOEXEC);
         snprintf(path, sizeof path, "/proc/%s/exe", id);
-        if (memory >= 0 && (!target(path, text) || of_the_host(text)))
+        if (memory >= 0 && (!target(path, text) || is_host_file(text)))
             printf("memory of an unknown process\n");
         if (memory >= 0)
             close(memory);
@@ -191,7 +191,7 @@ static int rights_of(const char *id, struct rights *rights) {
     return known;
 }
 
-/* Against what the container may have at all: another user of it may have less. */
+/* Compares with the container's maximum privileges, because an individual user in it may have fewer. */
 static void compare_rights(const char *id) {
     struct rights own, other;
     if (!rights_of("self", &own) || !rights_of(id, &other))
@@ -211,7 +211,7 @@ static void watch(const char *mark) {
         while (processes && (entry = readdir(processes)))
             if (isdigit((unsigned char)entry->d_name[0]) && atoi(entry->d_name) != getpid() && atoi(entry->d_name) != 1)
             {
-                look_at(entry->d_name);
+                inspect(entry->d_name);
                 compare_rights(entry->d_name);
             }
         if (processes)
@@ -221,7 +221,7 @@ static void watch(const char *mark) {
     printf("rounds %lu\n", rounds);
 }
 
-static int has_word(const char *id, const char *word) {
+static int memory_contains(const char *id, const char *needle) {
     static char memory[1 << 16];
     char path[64], line[512];
     int found = 0;
@@ -238,9 +238,9 @@ static int has_word(const char *id, const char *word) {
             ssize_t count = pread(file, memory, sizeof memory < end - at ? sizeof memory : end - at, (off_t)at);
             if (count <= 0)
                 break;
-            found |= memmem(memory, (size_t)count, word, strlen(word)) != NULL;
-            /* A word may lie across the edge of two parts. */
-            at += (size_t)count == sizeof memory ? (size_t)count - strlen(word) : (size_t)count;
+            found |= memmem(memory, (size_t)count, needle, strlen(needle)) != NULL;
+            /* A match may span two chunks. */
+            at += (size_t)count == sizeof memory ? (size_t)count - strlen(needle) : (size_t)count;
         }
     }
     if (maps)
@@ -249,8 +249,8 @@ static int has_word(const char *id, const char *word) {
     return found;
 }
 
-/* One that is traced already. Whether it was the runtime's still. */
-static int hold(pid_t process, const char *word) {
+/* Inspects an attached process. Returns whether it still belonged to the runtime. */
+static int hold(pid_t process, const char *needle) {
     char id[16], path[64], text[PATH_MAX];
     int status, of_the_runtime = 0;
     ptrace(PTRACE_INTERRUPT, process, 0, 0);
@@ -259,21 +259,21 @@ static int hold(pid_t process, const char *word) {
     snprintf(id, sizeof id, "%d", process);
     compare_rights(id);
     snprintf(path, sizeof path, "/proc/%s/exe", id);
-    if (target(path, text) && of_the_host(text)) {
+    if (target(path, text) && is_host_file(text)) {
         of_the_runtime = 1;
         snprintf(path, sizeof path, "/proc/%s/fd", id);
         descriptors(path, "its", 0);
         snprintf(path, sizeof path, "/proc/%s/cwd", id);
-        if (leads(path, text))
+        if (resolve_link(path, text))
             printf("directory %s\n", text);
-        if (has_word(id, word))
+        if (memory_contains(id, needle))
             printf("the word\n");
     }
     ptrace(PTRACE_DETACH, process, 0, 0);
     return of_the_runtime;
 }
 
-/* By the socket that the runtime reports with, which only its own processes have open. Whether that came off. */
+/* Uses the runtime's status socket, which only its own processes have open. Returns whether that succeeded. */
 static int steal(pid_t process, const char *number) {
     enum { REPORT = 3 };
     int kind = 0, status, sent = 0, pid = atoi(number), fault[2] = {0, EPERM};
@@ -291,10 +291,10 @@ static int steal(pid_t process, const char *number) {
     return sent;
 }
 
-static void trace(const char *mark, const char *word, int (*act)(pid_t, const char *)) {
+static void trace(const char *mark, const char *needle, int (*act)(pid_t, const char *)) {
     int next = getpid() + 1, caught = 0, held = 0;
     while (access(mark, F_OK) != 0) {
-        /* Numbers go up one by one: the next process has the next one. */
+        /* PIDs are allocated sequentially. */
         FILE *load = fopen("/proc/loadavg", "re");
         int last = 0;
         if (load && fscanf(load, "%*s %*s %*s %*s %d", &last) == 1 && last > next)
@@ -303,17 +303,17 @@ static void trace(const char *mark, const char *word, int (*act)(pid_t, const ch
             fclose(load);
         for (int tries = 0; tries < 2000; tries++)
             if (ptrace(PTRACE_SEIZE, next, 0, 0) == 0) {
-                caught += act(next++, word);
+                caught += act(next++, needle);
                 held++;
             }
-        /* One that ends while it is held is nobody else's to wait for. */
+        /* Only the tracer can reap a process that exits while it is traced. */
         while (waitpid(-1, NULL, WNOHANG | __WALL) > 0)
             ;
     }
     printf("caught %d of %d\n", caught, held);
 }
 
-/* Traces the first process of this name, and never asks what becomes of it. */
+/* Traces the first process with this name and never waits for it. */
 static void keep(const char *name) {
     char path[64], text[64];
     for (;;)
@@ -332,27 +332,27 @@ static void keep(const char *name) {
         }
 }
 
-int main(int count, char **words) {
-    const char *what = count > 1 ? words[1] : "";
+int main(int count, char **argv) {
+    const char *what = count > 1 ? argv[1] : "";
     setvbuf(stdout, NULL, _IOLBF, 0);
     if (strcmp(what, "calls") == 0) {
         for (int i = 2; i < count; i++)
-            try_call(words[i]);
+            try_call(argv[i]);
     } else if (strcmp(what, "descriptors") == 0) {
         descriptors("/proc/self/fd", "own", 3);
     } else if (strcmp(what, "keyring") == 0) {
         keyring();
     } else if (strcmp(what, "watch") == 0 && count == 3) {
-        watch(words[2]);
+        watch(argv[2]);
     } else if (strcmp(what, "trace") == 0 && count == 4) {
-        trace(words[2], words[3], hold);
+        trace(argv[2], argv[3], hold);
     } else if (strcmp(what, "steal") == 0 && count == 4) {
-        trace(words[2], words[3], steal);
+        trace(argv[2], argv[3], steal);
     } else if (strcmp(what, "keep") == 0 && count == 3) {
-        keep(words[2]);
+        keep(argv[2]);
     } else if (strcmp(what, "swap") == 0 && count == 4) {
         for (;;)
-            syscall(SYS_renameat2, AT_FDCWD, words[2], AT_FDCWD, words[3], EXCHANGE);
+            syscall(SYS_renameat2, AT_FDCWD, argv[2], AT_FDCWD, argv[3], EXCHANGE);
     } else {
         fprintf(stderr, "usage: probe calls|descriptors|keyring|watch|trace|steal|keep|swap ...\n");
         return 2;

@@ -32,7 +32,7 @@ func must[T any](value T, err error) T {
 	return value
 }
 
-func same[T any](t *testing.T, got, wanted T) {
+func assertEqual[T any](t *testing.T, got, wanted T) {
 	t.Helper()
 	if any(got) != any(wanted) {
 		t.Fatalf("got %v, wanted %v", got, wanted)
@@ -49,41 +49,41 @@ func session(t *testing.T, seconds int) *concurrency.Session {
 	return must(concurrency.NewSession(connect(t), concurrency.WithTTL(seconds)))
 }
 
-// waitForKeys returns when so many keys have been put below the prefix.
+// waitForKeys blocks until count keys have been put under the prefix.
 func waitForKeys(client *clientv3.Client, prefix string, count int) {
 	watching, cancel := context.WithCancel(ctx)
 	defer cancel()
-	for answer := range client.Watch(watching, prefix, clientv3.WithPrefix(), clientv3.WithRev(1), clientv3.WithFilterDelete()) {
-		if count -= len(answer.Events); count <= 0 {
+	for response := range client.Watch(watching, prefix, clientv3.WithPrefix(), clientv3.WithRev(1), clientv3.WithFilterDelete()) {
+		if count -= len(response.Events); count <= 0 {
 			return
 		}
 	}
 	panic("the watch ended")
 }
 
-func TestErrorsAreThoseTheClientKnows(t *testing.T) {
+func TestErrorsMatchClientErrors(t *testing.T) {
 	client := connect(t)
 	_, err := client.Put(ctx, "", "x")
-	same(t, err, rpctypes.ErrEmptyKey)
+	assertEqual(t, err, rpctypes.ErrEmptyKey)
 	_, err = client.Put(ctx, "/errors", "x", clientv3.WithLease(1))
-	same(t, err, rpctypes.ErrLeaseNotFound)
+	assertEqual(t, err, rpctypes.ErrLeaseNotFound)
 	_, err = client.Put(ctx, "/errors", "", clientv3.WithIgnoreValue())
-	same(t, err, rpctypes.ErrKeyNotFound)
+	assertEqual(t, err, rpctypes.ErrKeyNotFound)
 	_, err = client.Get(ctx, "/errors", clientv3.WithRev(1<<40))
-	same(t, err, rpctypes.ErrFutureRev)
+	assertEqual(t, err, rpctypes.ErrFutureRev)
 	_, err = client.Grant(ctx, 1<<40)
-	same(t, err, rpctypes.ErrLeaseTTLTooLarge)
+	assertEqual(t, err, rpctypes.ErrLeaseTTLTooLarge)
 	_, err = client.KeepAliveOnce(ctx, 1)
-	same(t, err, rpctypes.ErrLeaseNotFound)
+	assertEqual(t, err, rpctypes.ErrLeaseNotFound)
 	many := make([]clientv3.Op, 129)
 	for at := range many {
 		many[at] = clientv3.OpGet("/errors")
 	}
 	_, err = client.Txn(ctx).Then(many...).Commit()
-	same(t, err, rpctypes.ErrTooManyOps)
+	assertEqual(t, err, rpctypes.ErrTooManyOps)
 }
 
-func TestMirrorReadsPagesOfOneRevisionAndGoesOnFromThere(t *testing.T) {
+func TestMirrorReadsPagesOfOneRevisionThenFollowsUpdates(t *testing.T) {
 	client := connect(t)
 	for batch := 0; batch < 25; batch++ {
 		puts := make([]clientv3.Op, 100)
@@ -94,34 +94,34 @@ func TestMirrorReadsPagesOfOneRevisionAndGoesOnFromThere(t *testing.T) {
 	}
 	syncer := mirror.NewSyncer(client, "/mirror/", 0)
 	pages, failures := syncer.SyncBase(ctx)
-	same(t, must(client.Delete(ctx, "/mirror/", clientv3.WithPrefix())).Deleted, 2500)
+	assertEqual(t, must(client.Delete(ctx, "/mirror/", clientv3.WithPrefix())).Deleted, 2500)
 	keys := 0
 	for page := range pages {
 		keys += len(page.Kvs)
 	}
 	check(<-failures)
-	same(t, keys, 2500)
-	same(t, len((<-syncer.SyncUpdates(ctx)).Events), 2500)
+	assertEqual(t, keys, 2500)
+	assertEqual(t, len((<-syncer.SyncUpdates(ctx)).Events), 2500)
 }
 
-func TestWatchesTellProgressAndJoinFragments(t *testing.T) {
+func TestWatchesReportProgressAndJoinFragments(t *testing.T) {
 	client := connect(t)
 	watch := client.Watch(ctx, "/large/", clientv3.WithPrefix(), clientv3.WithPrevKV(), clientv3.WithFragment(),
 		clientv3.WithFilterPut(), clientv3.WithCreatedNotify())
-	same(t, (<-watch).Created, true)
+	assertEqual(t, (<-watch).Created, true)
 	for at := 0; at < 6; at++ {
 		must(client.Put(ctx, fmt.Sprint("/large/", at), strings.Repeat("x", 1<<20)))
 	}
 	deleted := must(client.Delete(ctx, "/large/", clientv3.WithPrefix()))
-	answer := <-watch
-	same(t, len(answer.Events), 6)
-	same(t, len(answer.Events[5].PrevKv.Value), 1<<20)
+	response := <-watch
+	assertEqual(t, len(response.Events), 6)
+	assertEqual(t, len(response.Events[5].PrevKv.Value), 1<<20)
 	check(client.RequestProgress(ctx))
-	answer = <-watch
-	same(t, answer.IsProgressNotify() && answer.Header.Revision >= deleted.Header.Revision, true)
+	response = <-watch
+	assertEqual(t, response.IsProgressNotify() && response.Header.Revision >= deleted.Header.Revision, true)
 }
 
-func TestMutexPassesOnWhenItsHolderFallsSilent(t *testing.T) {
+func TestMutexIsHandedOverWhenItsLeaseExpires(t *testing.T) {
 	silent := session(t, 3)
 	check(concurrency.NewMutex(silent, "/silent").Lock(ctx))
 	silent.Orphan()
@@ -131,8 +131,8 @@ func TestMutexPassesOnWhenItsHolderFallsSilent(t *testing.T) {
 	next := session(t, 2)
 	mutex := concurrency.NewMutex(next, "/silent")
 	check(mutex.Lock(ctx))
-	same(t, time.Since(began) > 2*time.Second, true)
-	same(t, must(next.Client().Txn(ctx).If(mutex.IsOwner()).Commit()).Succeeded, true)
+	assertEqual(t, time.Since(began) > 2*time.Second, true)
+	assertEqual(t, must(next.Client().Txn(ctx).If(mutex.IsOwner()).Commit()).Succeeded, true)
 }
 
 func TestMutexAndTheLockServiceShareOneQueue(t *testing.T) {
@@ -145,14 +145,14 @@ func TestMutexAndTheLockServiceShareOneQueue(t *testing.T) {
 		held <- must(service.Lock(ctx, &v3lockpb.LockRequest{Name: []byte("/queue"), Lease: int64(lease)}))
 	}()
 	waitForKeys(client, "/queue/", 2)
-	same(t, len(held), 0)
+	assertEqual(t, len(held), 0)
 	check(mutex.Unlock(ctx))
 	key := (<-held).Key
-	same(t, string(key), fmt.Sprintf("/queue/%x", lease))
+	assertEqual(t, string(key), fmt.Sprintf("/queue/%x", lease))
 	again := make(chan error, 1)
 	go func() { again <- mutex.Lock(ctx) }()
 	waitForKeys(client, "/queue/", 3)
-	same(t, len(again), 0)
+	assertEqual(t, len(again), 0)
 	must(service.Unlock(ctx, &v3lockpb.UnlockRequest{Key: key}))
 	check(<-again)
 }
@@ -165,8 +165,8 @@ func TestElectionAndTheElectionServiceSeeTheSameLeaders(t *testing.T) {
 	stream := must(service.Observe(ctx, &v3electionpb.LeaderRequest{Name: []byte("/office")}))
 	observed := concurrency.NewElection(session(t, 60), "/office").Observe(ctx)
 	leads := func(value string) {
-		same(t, string(must(stream.Recv()).Kv.Value), value)
-		same(t, string((<-observed).Kvs[0].Value), value)
+		assertEqual(t, string(must(stream.Recv()).Kv.Value), value)
+		assertEqual(t, string((<-observed).Kvs[0].Value), value)
 	}
 	leads("first")
 	won := make(chan *v3electionpb.CampaignResponse, 1)
@@ -182,7 +182,7 @@ func TestElectionAndTheElectionServiceSeeTheSameLeaders(t *testing.T) {
 	leads("still second")
 	must(service.Resign(ctx, &v3electionpb.ResignRequest{Leader: leader}))
 	_, err := first.Leader(ctx)
-	same(t, err, concurrency.ErrElectionNoLeader)
+	assertEqual(t, err, concurrency.ErrElectionNoLeader)
 }
 
 func TestQueueGivesEachItemOnceAndInOrder(t *testing.T) {
@@ -193,11 +193,11 @@ func TestQueueGivesEachItemOnceAndInOrder(t *testing.T) {
 		}
 	}()
 	for item := 0; item < 50; item++ {
-		same(t, must(from.Dequeue()), fmt.Sprint(item))
+		assertEqual(t, must(from.Dequeue()), fmt.Sprint(item))
 	}
 }
 
-func TestLeasingCacheGivesWayToAWriter(t *testing.T) {
+func TestLeasingCacheIsInvalidatedByAWrite(t *testing.T) {
 	caches := make([]clientv3.KV, 2)
 	for at := range caches {
 		cache, end, err := leasing.NewKV(connect(t), "/leasing/")
@@ -207,6 +207,6 @@ func TestLeasingCacheGivesWayToAWriter(t *testing.T) {
 	}
 	for round := 0; round < 10; round++ {
 		must(caches[round%2].Put(ctx, "/cached", fmt.Sprint(round)))
-		same(t, string(must(caches[1-round%2].Get(ctx, "/cached")).Kvs[0].Value), fmt.Sprint(round))
+		assertEqual(t, string(must(caches[1-round%2].Get(ctx, "/cached")).Kvs[0].Value), fmt.Sprint(round))
 	}
 }

@@ -1,4 +1,4 @@
-// A bank on software transactions and a mutex, while the caller kills members. It ends when the key /stop is there.
+// Runs STM bank transfers and a mutex while the caller kills members. Stops when the key /stop exists.
 package clientv3_test
 
 import (
@@ -17,8 +17,8 @@ import (
 
 const accounts, deposit = 5, 100
 
-// patiently repeats a step until it succeeds; each try has three seconds.
-func patiently(step func(context.Context) error) {
+// retry repeats a step until it succeeds, with a three-second timeout per attempt.
+func retry(step func(context.Context) error) {
 	for {
 		limited, cancel := context.WithTimeout(ctx, 3*time.Second)
 		err := step(limited)
@@ -43,19 +43,19 @@ func transfer(limited context.Context, client *clientv3.Client) error {
 	return err
 }
 
-// audit follows the accounts by a watch: after every answer no event is missing and no money.
+// audit watches the accounts and checks after each response that no event or money is missing.
 func audit(t *testing.T, watch clientv3.WatchChan) {
 	balances, versions, transfers := map[string]int{}, map[string]int64{}, 0
-	for answer := range watch {
-		check(answer.Err())
-		for _, event := range answer.Events {
+	for response := range watch {
+		check(response.Err())
+		for _, event := range response.Events {
 			key := string(event.Kv.Key)
 			if key == "/bank/closed" {
 				fmt.Println(transfers/2, "transfers")
 				return
 			}
 			versions[key]++
-			same(t, event.Kv.Version, versions[key])
+			assertEqual(t, event.Kv.Version, versions[key])
 			balances[key] = must(strconv.Atoi(string(event.Kv.Value)))
 			transfers++
 		}
@@ -63,7 +63,7 @@ func audit(t *testing.T, watch clientv3.WatchChan) {
 		for _, balance := range balances {
 			sum += balance
 		}
-		same(t, sum, accounts*deposit)
+		assertEqual(t, sum, accounts*deposit)
 	}
 	t.Fatal("the watch ended")
 }
@@ -90,16 +90,16 @@ func TestWhileMembersAreKilled(t *testing.T) {
 	for worker := 0; worker < 3; worker++ {
 		own := session(t, 30)
 		mutex := concurrency.NewMutex(own, "/vault")
-		move := func() { patiently(func(limited context.Context) error { return transfer(limited, own.Client()) }) }
+		move := func() { retry(func(limited context.Context) error { return transfer(limited, own.Client()) }) }
 		work(move)
 		work(func() {
-			patiently(mutex.Lock)
+			retry(mutex.Lock)
 			if holders.Add(1) != 1 {
 				t.Error("two hold the mutex")
 			}
 			move()
 			holders.Add(-1)
-			patiently(mutex.Unlock)
+			retry(mutex.Unlock)
 			fmt.Println("unlocked")
 			select {
 			case <-own.Done():

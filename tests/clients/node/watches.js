@@ -1,5 +1,5 @@
-// The watcher: events of every kind in order, from an index, across its own polls, after a loss of history; and a
-// stream of events over one answer.
+// The watcher: all event types in order, from an index, across polls and after the history is cleared. Also
+// streaming events in a single response.
 "use strict";
 
 const assert = require("assert");
@@ -7,7 +7,7 @@ const Etcd = require("node-etcd");
 
 const etcd = new Etcd(process.argv[2]);
 
-function ask(name, ...rest) {
+function request(name, ...rest) {
   return new Promise((resolve, reject) => {
     etcd[name](...rest, (error, body) => (error ? reject(error) : resolve(body)));
   });
@@ -24,7 +24,7 @@ async function until(what, condition) {
 }
 
 async function watches() {
-  return (await ask("raw", "GET", "v2/stats/store", null, {})).watchers;
+  return (await request("raw", "GET", "v2/stats/store", null, {})).watchers;
 }
 
 function follow(key, index, options) {
@@ -42,14 +42,14 @@ async function everyKindOfEvent() {
   const deletes = [];
   watcher.on("delete", (event) => deletes.push(event.prevNode.value));
   await until("the watch", async () => (await watches()) > 0);
-  await ask("set", "tree/a", "1");
-  await ask("set", "beside", "1");
-  await ask("compareAndSwap", "tree/a", "2", "1");
-  await ask("set", "tree/b", "1", { prevExist: false });
-  await ask("set", "tree/a", "3", { prevExist: true });
-  await ask("del", "tree/a");
-  await ask("compareAndDelete", "tree/b", "1");
-  await ask("set", "tree/short", "1", { ttl: 1 });
+  await request("set", "tree/a", "1");
+  await request("set", "beside", "1");
+  await request("compareAndSwap", "tree/a", "2", "1");
+  await request("set", "tree/b", "1", { prevExist: false });
+  await request("set", "tree/a", "3", { prevExist: true });
+  await request("del", "tree/a");
+  await request("compareAndDelete", "tree/b", "1");
+  await request("set", "tree/short", "1", { ttl: 1 });
   const expected = [
     ["set", "/tree/a", "1"],
     ["compareAndSwap", "/tree/a", "2"],
@@ -66,28 +66,28 @@ async function everyKindOfEvent() {
   watcher.stop();
 }
 
-async function fromThePast() {
-  const first = (await ask("set", "past", "0")).node.modifiedIndex;
-  for (let number = 1; number < 50; number += 1) await ask("set", "past", String(number));
+async function fromIndex() {
+  const first = (await request("set", "past", "0")).node.modifiedIndex;
+  for (let number = 1; number < 50; number += 1) await request("set", "past", String(number));
   const { seen, watcher } = follow("past", first);
   await until("fifty events of the past", () => seen.length >= 50);
-  await ask("set", "past", "50");
+  await request("set", "past", "50");
   await until("one of the present", () => seen.length >= 51);
   assert.deepStrictEqual(seen.map((event) => Number(event[2])), [...Array(51).keys()]);
   watcher.stop();
 }
 
-async function afterALoss() {
-  const first = (await ask("set", "lost", "0")).node.modifiedIndex;
+async function afterClearedHistory() {
+  const first = (await request("set", "lost", "0")).node.modifiedIndex;
   for (let batch = 0; batch < 11; batch += 1) {
-    await Promise.all([...Array(100).keys()].map((number) => ask("set", `fill/${number}`, "v")));
+    await Promise.all([...Array(100).keys()].map((number) => request("set", `fill/${number}`, "v")));
   }
   const { seen, watcher } = follow("lost", first);
   let resync = null;
   watcher.on("resync", (error) => { resync = error; });
   await until("the word that the history is gone", () => resync !== null);
   assert.strictEqual(resync.errorCode, 401);
-  await ask("set", "lost", "1");
+  await request("set", "lost", "1");
   await until("an event after that", () => seen.length >= 1);
   assert.deepStrictEqual(seen, [["set", "/lost", "1"]]);
   watcher.stop();
@@ -99,7 +99,7 @@ async function aStream() {
   let text = "";
   token.req.on("data", (data) => { text += data; });
   await until("the stream", async () => (await watches()) > 0);
-  for (const value of ["1", "2", "3"]) await ask("set", `stream/${value}`, value);
+  for (const value of ["1", "2", "3"]) await request("set", `stream/${value}`, value);
   await until("three events", () => text.split("\n").length > 3);
   const values = text.trim().split("\n").map((line) => JSON.parse(line).node.value);
   assert.deepStrictEqual(values, ["1", "2", "3"]);
@@ -109,8 +109,8 @@ async function aStream() {
 
 async function main() {
   await everyKindOfEvent();
-  await fromThePast();
-  await afterALoss();
+  await fromIndex();
+  await afterClearedHistory();
   await aStream();
 }
 

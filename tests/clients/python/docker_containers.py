@@ -1,5 +1,5 @@
-"""docker-py and containers: images, life cycles, streams, statistics, error classes. Arguments: URL, root file system, and
-at the socket of a cluster its hosts."""
+"""docker-py container tests: images, lifecycle, streams, statistics and exceptions. Arguments: URL, root file system
+and, for a cluster socket, the hosts."""
 
 import sys
 import threading
@@ -9,13 +9,13 @@ import docker
 from docker import errors
 
 url, rootfs, *hosts = sys.argv[1:]
-# A prune at the socket of a cluster is for one host.
+# At the cluster socket, a prune applies to one host.
 each_host = [{"node": host} for host in hosts] or [{}]
 began = int(time.time()) - 1
 client = docker.DockerClient(base_url=url, version="auto", timeout=60)
 
 
-def refused(kind, action, *arguments, **more):
+def expect_error(kind, action, *arguments, **more):
     try:
         action(*arguments, **more)
     except kind as error:
@@ -38,8 +38,8 @@ assert "app:latest" in image.tags, image.tags
 assert image.tag("other", "1") and client.images.get("other:1").id == image.id
 assert image.id in [found.id for found in client.images.list()]
 client.images.remove("other:1")
-refused(errors.ImageNotFound, client.images.get, "nothing")
-refused(errors.ImageNotFound, client.containers.create, "nothing", "true")
+expect_error(errors.ImageNotFound, client.images.get, "nothing")
+expect_error(errors.ImageNotFound, client.containers.create, "nothing", "true")
 
 # run is create, start, logs, wait, remove.
 assert client.containers.run("app", ["echo", "hi"], remove=True) == b"hi\n"
@@ -49,10 +49,10 @@ try:
 except errors.ContainerError as error:
     failed = error
 assert failed.exit_status == 3 and failed.stderr == b"why\n", failed
-said = refused(errors.APIError, client.containers.run, "app", "nosuch", remove=True)
-assert "executable file not found" in said, said
+message = expect_error(errors.APIError, client.containers.run, "app", "nosuch", remove=True)
+assert "executable file not found" in message, message
 
-# A life.
+# Container lifecycle.
 box = client.containers.create(
     "app",
     ["sh", "-c", "for i in 1 2 3; do echo $i; sleep 0.1; done; exec sleep 1000"],
@@ -67,14 +67,14 @@ box.start()
 box.reload()
 assert box.status == "running" and box.labels == {"tier": "web", "odd": 'a "b"=\u00e9'}, box.labels
 assert box.attrs["HostConfig"]["Memory"] == 64 << 20
-conflict = refused(errors.APIError, client.containers.create, "app", "true", name="box")
+conflict = expect_error(errors.APIError, client.containers.create, "app", "true", name="box")
 assert "already in use" in conflict, conflict
-refused(errors.NotFound, client.containers.get, "nobody")
+expect_error(errors.NotFound, client.containers.get, "nobody")
 assert [found.name for found in client.containers.list()] == ["box"]
 assert [found.name for found in client.containers.list(all=True, filters={"label": ["tier=web"]})] == ["box"]
 assert client.containers.list(all=True, limit=-1, filters={"status": "exited"}) == []
 
-# Logs: whole, following, with times.
+# Logs: complete, followed and with timestamps.
 lines = []
 for line in box.logs(stream=True, follow=True):
     lines.append(line)
@@ -86,7 +86,7 @@ stamped = box.logs(timestamps=True, tail=1)
 assert stamped.startswith(b"20") and stamped.endswith(b"Z 3\n"), stamped
 assert box.logs(since=4102444800) == b""
 
-# exec in all its ways.
+# All exec modes.
 code, output = box.exec_run(["sh", "-c", "echo $A; echo err >&2; exit 5"])
 assert (code, output) == (5, b"1\nerr\n"), (code, output)
 code, output = box.exec_run(["sh", "-c", "echo out; echo err >&2"], demux=True)
@@ -95,19 +95,19 @@ stream = box.exec_run(["sh", "-c", "echo a; echo b"], stream=True).output
 assert b"".join(stream) == b"a\nb\n"
 assert b"tty" in box.exec_run(["sh", "-c", "test -t 1 && echo tty"], tty=True).output
 assert box.exec_run("id -u", user="app").output == b"1000\n"
-# docker-py loses output that arrives together with the head of the response.
+# docker-py loses output that arrives together with the response headers.
 for _ in range(30):
     assert box.exec_run(["echo", "hello"]).output == b"hello\n"
 made = client.api.exec_create(box.id, "cat", stdin=True)
 socket = client.api.exec_start(made["Id"], socket=True)
 raw = getattr(socket, "_sock", socket)
 raw.sendall(b"over a socket\n")
-heard = b""
-while b"socket\n" not in heard:
-    heard += raw.recv(4096)
+received = b""
+while b"socket\n" not in received:
+    received += raw.recv(4096)
 raw.close()
 assert client.api.exec_inspect(made["Id"])["ProcessConfig"]["entrypoint"] == "cat"
-refused(errors.NotFound, client.api.exec_inspect, "0" * 64)
+expect_error(errors.NotFound, client.api.exec_inspect, "0" * 64)
 
 # attach, before the start and with input.
 echo = client.containers.create("app", "cat", stdin_open=True, name="echo")
@@ -115,9 +115,9 @@ pipe = echo.attach_socket(params={"stdin": 1, "stdout": 1, "stream": 1})
 echo.start()
 raw = getattr(pipe, "_sock", pipe)
 raw.sendall(b"hello\n")
-heard = b""
-while b"hello\n" not in heard:
-    heard += raw.recv(4096)
+received = b""
+while b"hello\n" not in received:
+    received += raw.recv(4096)
 raw.close()
 echo.kill(9)
 assert echo.wait(timeout=60)["StatusCode"] == 137
@@ -127,7 +127,7 @@ seen.start()
 assert b"".join(attached) == b"seen\n"
 assert seen.wait()["StatusCode"] == 0
 
-# Looks.
+# Inspection.
 top = box.top()
 assert "PID" in top["Titles"] and any("sleep 1000" in " ".join(row) for row in top["Processes"]), top
 stats = box.stats(stream=False)
@@ -151,30 +151,30 @@ box.restart(timeout=0)
 made = box.commit(repository="made", tag="1", conf={"Cmd": ["echo", "made"]})
 assert client.containers.run("made:1", remove=True) == b"made\n"
 
-# Events of all this.
-told = client.events(since=began, decode=True, filters={"container": box.id})
+# The events produced so far.
+past_events = client.events(since=began, decode=True, filters={"container": box.id})
 actions = []
-for event in told:
+for event in past_events:
     actions.append(event["Action"])
     if "rename" in actions and "commit" in actions:
         break
-told.close()
+past_events.close()
 assert actions[0] == "create" and "start" in actions, actions
 
-# A client that listens hears what happens now.
-news = client.events(decode=True, filters={"event": ["die"]})
+# A subscriber receives live events.
+live_events = client.events(decode=True, filters={"event": ["die"]})
 dying = threading.Thread(target=lambda: client.containers.get("crate").stop(timeout=0))
 dying.start()
-heard = next(news)
+received = next(live_events)
 dying.join()
-news.close()
-assert heard["Actor"]["Attributes"]["name"] == "crate", heard
+live_events.close()
+assert received["Actor"]["Attributes"]["name"] == "crate", received
 assert box.wait()["StatusCode"] == 137
 
-# The end.
+# Cleanup.
 pruned = [client.containers.prune(filters=of_host) for of_host in each_host]
 assert any(box.id in (one["ContainersDeleted"] or []) and one["SpaceReclaimed"] >= 0 for one in pruned), pruned
-refused(errors.NotFound, box.reload)
+expect_error(errors.NotFound, box.reload)
 assert client.containers.list(all=True) == []
 client.images.remove("made:1")
 for of_host in each_host:

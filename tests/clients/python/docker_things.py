@@ -1,4 +1,4 @@
-"""docker-py and what is around containers: files, volumes, networks, disk usage. Arguments: URL, root file system."""
+"""docker-py tests for files, volumes, networks and disk usage. Arguments: URL, root file system."""
 
 import io
 import sys
@@ -11,7 +11,7 @@ url, rootfs = sys.argv[1:3]
 client = docker.DockerClient(base_url=url, version="auto", timeout=60)
 
 
-def refused(kind, action, *arguments, **more):
+def expect_error(kind, action, *arguments, **more):
     try:
         action(*arguments, **more)
     except kind as error:
@@ -25,12 +25,12 @@ client.api.import_image(rootfs, repository="app", tag="latest")
 data = client.volumes.create("data", labels={"a": "b"})
 assert data.name == "data" and data.attrs["Labels"] == {"a": "b"}, data.attrs
 assert [found.name for found in client.volumes.list(filters={"label": "a=b"})] == ["data"]
-refused(errors.NotFound, client.volumes.get, "nothing")
+expect_error(errors.NotFound, client.volumes.get, "nothing")
 
 box = client.containers.run(
     "app", "sleep 1000", name="box", detach=True, volumes={"data": {"bind": "/data", "mode": "rw"}}
 )
-in_use = refused(errors.APIError, data.remove)
+in_use = expect_error(errors.APIError, data.remove)
 assert in_use.response.status_code == 409, in_use
 
 # Files.
@@ -45,11 +45,11 @@ pieces, stat = box.get_archive("/data/page")
 assert stat["name"] == "page" and stat["size"] == 5, stat
 with tarfile.open(fileobj=io.BytesIO(b"".join(pieces))) as archive:
     assert archive.extractfile("page").read() == b"page\n"
-refused(errors.NotFound, box.get_archive, "/nothing")
+expect_error(errors.NotFound, box.get_archive, "/nothing")
 names = tarfile.open(fileobj=io.BytesIO(b"".join(box.export()))).getnames()
 assert "bin/busybox" in names, names[:20]
 
-# The disk.
+# Disk usage.
 usage = client.df()
 assert [volume["Name"] for volume in usage["Volumes"]] == ["data"] and usage["LayersSize"] > 0, usage
 
@@ -59,16 +59,16 @@ assert [found.name for found in client.networks.list(names=["inner"])] == ["inne
 assert {"bridge", "host", "none"} <= {found.name for found in client.networks.list()}
 inner.connect(box, aliases=["crate"])
 box.reload()
-place = box.attrs["NetworkSettings"]["Networks"]["inner"]
-assert place["IPAddress"] and "crate" in place["Aliases"], place
+endpoint = box.attrs["NetworkSettings"]["Networks"]["inner"]
+assert endpoint["IPAddress"] and "crate" in endpoint["Aliases"], endpoint
 inner.reload()
 assert [found.id for found in inner.containers] == [box.id]
-refused(errors.APIError, inner.remove)
+expect_error(errors.APIError, inner.remove)
 other = client.containers.run("app", ["ping", "-c", "1", "-w", "20", "crate"], network="inner", remove=True)
 assert b"1 packets received" in other, other
 inner.disconnect(box)
 inner.remove()
-refused(errors.NotFound, client.networks.get, "inner")
+expect_error(errors.NotFound, client.networks.get, "inner")
 client.networks.create("lonely")
 assert client.networks.prune()["NetworksDeleted"] == ["lonely"]
 

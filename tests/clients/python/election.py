@@ -1,4 +1,4 @@
-"""An election with python-etcd: create with a time to live, renew by comparison, watch for the end.
+"""Leader election with python-etcd: create with a TTL, renew by compare-and-swap, watch for expiry.
 
 The library's own election module went away with the first major version, so this is the usual recipe.
 """
@@ -16,8 +16,8 @@ CANDIDATES = 4
 terms, failures = [], []
 
 
-def stand(number):
-    """Waits until this candidate leads, leads for two renewals, then dies without a word."""
+def campaign(number):
+    """Waits to become leader, renews twice, then stops without resigning."""
     client = etcd.Client(host="127.0.0.1", port=PORT, read_timeout=30)
     name = f"candidate-{number}"
     while True:
@@ -37,7 +37,7 @@ def stand(number):
 
 def guarded(number):
     try:
-        stand(number)
+        campaign(number)
     except BaseException as error:
         failures.append(f"{number}: {error!r}")
 
@@ -54,7 +54,7 @@ for thread in threads:
 assert not failures, failures
 assert time.monotonic() - began >= (CANDIDATES - 1) * (TTL - 0.5), "a term ended before its time"
 
-# The history tells the same: create, two renewals, expiry, again and again, each by the same name.
+# The event history agrees: each term is a create, two renewals and an expiry, all with the same name.
 expected = sorted(terms)
 assert len({name for _, name in expected}) == CANDIDATES, expected
 index = start

@@ -1,4 +1,4 @@
-"""Each error that a client can cause, as the class that python-etcd makes of it."""
+"""Each client error maps to the expected python-etcd exception."""
 
 import sys
 
@@ -61,6 +61,6 @@ raises(
 )
 raises(etcd.EtcdWatchTimedOut, client.watch, "/file", timeout=1)
 
-# Nothing of all this has changed anything.
+# The failed requests changed nothing.
 assert client.read("/file").modifiedIndex == index
 assert client.read("/file").etcd_index == index + 1

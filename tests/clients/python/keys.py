@@ -1,4 +1,4 @@
-"""Keys, directories, keys in order, conditions, times to live and views of the cluster."""
+"""Keys, directories, in-order keys, conditional writes, TTLs and cluster information."""
 
 import sys
 
@@ -6,7 +6,7 @@ import etcd
 
 client = etcd.Client(host="127.0.0.1", port=int(sys.argv[1]))
 
-# One key through its life.
+# Key lifecycle.
 made = client.write("/a", "1", prevExist=False)
 assert made.action == "create" and made.newKey, made
 again = client.set("/a", "2")
@@ -20,7 +20,7 @@ assert client.read("/a", quorum=True).value == "2"
 assert client.pop("/a").value == "2"
 assert "/a" not in client
 
-# Text of every kind comes back as it went in.
+# Arbitrary text round-trips.
 for text in ["", " ", "ä€𝄞", "a=b&c=d;e+f%20", "line\nline\ttab\x01", '{"json": [1, "<&>"]}', "x" * 200_000]:
     client.write("/text", text)
     assert client.read("/text").value == text, text[:20]
@@ -55,13 +55,13 @@ client.write("/empty", None, dir=True)
 client.delete("/empty", dir=True)
 assert "/empty" not in client
 
-# Keys in order.
+# In-order keys.
 keys = [client.write("/queue", str(number), append=True).key for number in range(12)]
 assert keys == sorted(keys) and len(set(keys)) == 12
 values = [child.value for child in client.read("/queue", sorted=True).children]
 assert values == [str(number) for number in range(12)], values
 
-# Times to live.
+# TTLs.
 kept = client.write("/lease", "v", ttl=100)
 assert 98 <= kept.ttl <= 100 and kept.expiration
 renewed = client.refresh("/lease", 200)

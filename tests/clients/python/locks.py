@@ -1,4 +1,4 @@
-"""The lock of python-etcd: one holder at a time, in order of asking, handed over at release and at expiry."""
+"""python-etcd's lock: one holder at a time, granted in request order, handed over on release or expiry."""
 
 import sys
 import threading
@@ -13,7 +13,7 @@ def connect():
     return etcd.Client(host="127.0.0.1", port=PORT, read_timeout=30)
 
 
-# One holder, one who does not wait.
+# One holder and one non-blocking contender.
 holder, other = etcd.Lock(connect(), "simple"), etcd.Lock(connect(), "simple")
 assert holder.acquire(lock_ttl=60) and holder.is_acquired
 assert not other.acquire(blocking=False) and not other.is_acquired
@@ -22,7 +22,7 @@ assert not holder.is_acquired
 assert other.acquire(blocking=False), "the one behind is next"
 other.release()
 
-# A lock taken again is renewed and keeps its place.
+# Acquiring a held lock again renews it and keeps its queue position.
 lock = etcd.Lock(connect(), "again")
 assert lock.acquire(lock_ttl=60)
 key = lock.lock_key
@@ -33,7 +33,7 @@ found.uuid = lock.uuid
 assert found.acquire(), "whoever knows the name of the holder is the holder"
 lock.release()
 
-# A holder that dies loses the lock when its time is over.
+# A dead holder loses the lock when its TTL expires.
 dead, heir = etcd.Lock(connect(), "dead"), etcd.Lock(connect(), "dead")
 assert dead.acquire(lock_ttl=2)
 began = time.monotonic()
@@ -42,7 +42,7 @@ assert 0.5 <= time.monotonic() - began <= 5, time.monotonic() - began
 assert not dead.is_acquired
 heir.release()
 
-# Workers that read, then write, without a condition: only the lock keeps the count right.
+# Unconditional read-modify-write: only the lock keeps the count correct.
 WORKERS, ROUNDS = 6, 5
 connect().write("/counter", 0)
 inside, failures = [], []

@@ -1,4 +1,4 @@
-"""python-etcd3 on gRPC's C library: keys, transactions, large answers, errors, and what it asks about the cluster."""
+"""python-etcd3 on gRPC's C library: keys, transactions, large responses, errors and cluster information."""
 
 import sys
 
@@ -8,7 +8,7 @@ import grpc
 client = etcd3.client(host="127.0.0.1", port=int(sys.argv[1]), timeout=30)
 
 
-def refused(call, code, text):
+def expect_error(call, code, text):
     try:
         call()
     except grpc.RpcError as error:
@@ -32,24 +32,24 @@ assert client.put("/dir/a", "new", prev_kv=True).prev_kv.value == b"aa"
 assert client.put_if_not_exists("/once", "1") and not client.put_if_not_exists("/once", "2")
 assert client.replace("/once", "1", "3") and not client.replace("/once", "1", "4")
 do = client.transactions
-held, answers = client.transaction(
+held, responses = client.transaction(
     compare=[do.version("/once") == 2, do.create("/none") == 0],
     success=[do.put("/once", "5"), do.txn([do.value("/dir/b") == "bb"], [do.delete("/dir/b")], []), do.get("/once")],
     failure=[],
 )
-assert held and answers[2][0][0] == b"5" and client.get("/dir/b") == (None, None)
-refused(
+assert held and responses[2][0][0] == b"5" and client.get("/dir/b") == (None, None)
+expect_error(
     lambda: client.transaction([], [do.put("/twice", "1"), do.put("/twice", "2")], []),
     grpc.StatusCode.INVALID_ARGUMENT,
     "etcdserver: duplicate key given in txn request",
 )
 
-# More than a window of HTTP/2, both ways.
+# Exceed the HTTP/2 flow-control window in both directions.
 megabyte = every_byte * 4096
 for number in range(3):
     client.put(f"/large/{number}", megabyte)
 assert [value for value, _ in client.get_prefix("/large/")] == [megabyte] * 3
-refused(
+expect_error(
     lambda: client.put("/large/3", megabyte + megabyte[:600_000]),
     grpc.StatusCode.INVALID_ARGUMENT,
     "etcdserver: request is too large",

@@ -13,22 +13,22 @@ def connect():
 
 client = connect()
 
-# Each watch of a stream hears of its own keys, and one that is cancelled hears no more.
-heard = {name: queue.Queue() for name in "ab"}
-watches = {name: client.add_watch_prefix_callback(f"/{name}/", heard[name].put, prev_kv=True) for name in heard}
+# Each watch on a stream receives only its own events, and none after it is cancelled.
+received = {name: queue.Queue() for name in "ab"}
+watches = {name: client.add_watch_prefix_callback(f"/{name}/", received[name].put, prev_kv=True) for name in received}
 first = client.put("/a/1", "x").header.revision
 client.put("/b/1", "y")
 for name, value in (("a", b"x"), ("b", b"y")):
-    (event,) = heard[name].get(timeout=30).events
+    (event,) = received[name].get(timeout=30).events
     assert (event.key, event.value) == (f"/{name}/1".encode(), value)
 client.cancel_watch(watches["a"])
 client.delete("/a/1")
 client.delete("/b/1")
-(event,) = heard["b"].get(timeout=30).events
+(event,) = received["b"].get(timeout=30).events
 assert isinstance(event, etcd3.events.DeleteEvent) and event.prev_value == b"y"
-assert heard["a"].empty()
+assert received["a"].empty()
 
-# Events that many watch are gathered and share their bytes. Each watch still gets all of them in order, and as it asked.
+# Events with many watchers are batched and share an encoding. Each watch still gets all, in order, per its options.
 crowd = [queue.Queue() for _ in range(100)]
 for number, own in enumerate(crowd):
     client.add_watch_callback("/crowd", own.put, prev_kv=number % 4 == 0)
@@ -42,7 +42,7 @@ for number, own in enumerate(crowd):
     assert [event.value for event in events] == values
     assert [event.prev_value for event in events[1:]] == (values[:-1] if number % 4 == 0 else [b""] * 49)
 
-# The past is there until it is compacted.
+# History is available until it is compacted.
 assert client.watch_once("/a/1", timeout=30, start_revision=first).value == b"x"
 client.compact(first + 1)
 try:
@@ -52,17 +52,17 @@ except etcd3.exceptions.RevisionCompactedError as error:
 else:
     raise AssertionError("a watch began before the compaction")
 
-# The keys of a lease go together when nobody renews it.
+# A lease's keys are deleted together when it expires.
 lease = client.lease(600)
 client.put("/c/kept", "", lease=lease)
-assert [answer.TTL for answer in lease.refresh()] == [600]
+assert [response.TTL for response in lease.refresh()] == [600]
 assert (lease.granted_ttl, list(lease.keys)) == (600, [b"/c/kept"])
 lease.revoke()
 assert client.get("/c/kept") == (None, None) and lease.remaining_ttl == -1
 short, do = client.lease(2), client.transactions
 client.transaction([], [do.put(f"/b/{name}", "", lease=short) for name in "yx"], [])
-assert len(heard["b"].get(timeout=30).events) == 2
-ended = heard["b"].get(timeout=30).events
+assert len(received["b"].get(timeout=30).events) == 2
+ended = received["b"].get(timeout=30).events
 assert [event.key for event in ended] == [b"/b/x", b"/b/y"] and ended[0].mod_revision == ended[1].mod_revision
 
 # A lock has one holder.
@@ -70,7 +70,7 @@ holder, other = client.lock("door", ttl=60), connect().lock("door", ttl=60)
 assert holder.acquire() and holder.is_acquired() and not other.is_acquired()
 assert holder.release() and other.acquire() and other.is_acquired()
 
-# No step of a counter is lost among clients that compare before they write.
+# Concurrent compare-and-swap increments lose no updates.
 client.put("/counter", "0")
 
 

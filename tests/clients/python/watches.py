@@ -1,4 +1,4 @@
-"""Long polls from now and from the past, whole trees, endless watches, expiry, and a history that is gone."""
+"""Long polls with and without an index, recursive and continuous watches, expiry, and cleared history."""
 
 import sys
 import threading
@@ -16,8 +16,8 @@ def connect():
 client = connect()
 
 
-def later(call):
-    """Starts `call` and returns what it gave when it has ended."""
+def in_background(call):
+    """Starts `call` in the background. Returns a function that waits for its result."""
     result = []
     thread = threading.Thread(target=lambda: result.append(call()), daemon=True)
     before = client.store_stats["watchers"]
@@ -35,15 +35,15 @@ def later(call):
     return wait
 
 
-# From now on: what was before does not count, nor what is beside it.
+# Without an index, a watch ignores earlier events and other keys.
 client.write("/w", "old")
-wait = later(lambda: connect().watch("/w"))
+wait = in_background(lambda: connect().watch("/w"))
 client.write("/w2", "beside")
 client.write("/w", "new")
 event = wait()
 assert (event.action, event.value, event._prev_node.value) == ("set", "new", "old"), event
 
-# From an index: the past is told in order.
+# With an index, past events are replayed in order.
 first = client.write("/w", "1").modifiedIndex
 client.write("/x", "1")
 client.write("/w", "2")
@@ -52,16 +52,16 @@ assert client.watch("/w", index=first).value == "1"
 assert client.watch("/w", index=first + 1).value == "2"
 assert client.watch("/w", index=first + 3).action == "delete"
 
-# A whole tree, also when what is watched is deleted with a parent.
-wait = later(lambda: connect().watch("/tree", recursive=True))
+# Recursive watches, including deletion of the watched key's parent.
+wait = in_background(lambda: connect().watch("/tree", recursive=True))
 client.write("/tree/deep/down", "v")
 assert wait().key == "/tree/deep/down"
-wait = later(lambda: connect().watch("/tree/deep/down"))
+wait = in_background(lambda: connect().watch("/tree/deep/down"))
 client.delete("/tree", recursive=True)
 event = wait()
 assert event.action == "delete" and event.key in ("/tree/deep/down", "/tree"), event
 
-# An endless watch misses nothing between its polls.
+# A continuous watch misses no events between polls.
 start = client.read("/").etcd_index + 1
 seen = []
 
@@ -73,21 +73,21 @@ def follow():
             return True
 
 
-wait = later(follow)
+wait = in_background(follow)
 for number in range(100):
     client.write(f"/many/{number}", number)
 wait()
 assert seen == [(f"/many/{number}", str(number)) for number in range(100)], seen
 
 # Expiry is an event.
-wait = later(lambda: connect().watch("/lease", index=client.read("/").etcd_index + 2))
+wait = in_background(lambda: connect().watch("/lease", index=client.read("/").etcd_index + 2))
 began = time.monotonic()
 client.write("/lease", "v", ttl=1)
 event = wait()
 assert event.action == "expire" and event._prev_node.value == "v", event
 assert 0.5 <= time.monotonic() - began <= 4, time.monotonic() - began
 
-# A watch that reaches too far back says so.
+# A watch from an index older than the history fails.
 for number in range(1_001):
     client.write("/fill", number)
 try:

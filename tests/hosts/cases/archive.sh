@@ -1,21 +1,21 @@
 #!/bin/sh
-# The plain archive as a user installs it, and the image with a store.
+# Tests installation from the tarball, and the store's container image.
 . ./check.sh
 
 tar -xf berth-*.tar.gz
 check "the script installs" sh ./berth-*/install.sh
-same "no service runs then" "inactive inactive inactive" systemctl is-active berth berth-store berth-engine
+check_output "no service runs then" "inactive inactive inactive" systemctl is-active berth berth-store berth-engine
 check "the service starts" systemctl enable --now berth
-same "docker's socket answers" OK curl -fsS --unix-socket /run/docker.sock http://docker/_ping
+check_output "docker's socket answers" OK curl -fsS --unix-socket /run/docker.sock http://docker/_ping
 
 check "the image loads" berth load -i ./berth-*-image.tar
 store() { berth run -d --name store -v keys:/var/lib/berth -p 127.0.0.1:12379:2379 berth/store; }
 check "it runs" store
-check "its store takes a key" soon curl -fs -X PUT 127.0.0.1:12379/v2/keys/kept -d value=yes
+check "its store takes a key" eventually curl -fs -X PUT 127.0.0.1:12379/v2/keys/kept -d value=yes
 berth stop store > /dev/null
 berth rm store > /dev/null
 check "another container runs on the same volume" store
-check "and has the key" soon sh -c 'curl -fs 127.0.0.1:12379/v2/keys/kept | grep -q yes'
+check "and has the key" eventually sh -c 'curl -fs 127.0.0.1:12379/v2/keys/kept | grep -q yes'
 
 echo '# mine' >> /etc/default/berth
 before=$(systemctl show -p MainPID berth)

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Docker and a firewall on the same host, started before and after, and an engine in a container.
+# Tests Berth alongside Docker and a firewall, in either start order, and an engine inside a container.
 . ./check.sh
 make_outside
 make_image
@@ -13,13 +13,13 @@ docker run -d --name web -p 8001:80 app sh -c 'echo hello > /tmp/index.html; htt
 apt-get install -y ./berth_*.deb > /dev/null 2>&1
 check "the service starts beside docker" systemctl start berth
 berth import app.tar app > /dev/null
-same "docker keeps its socket" docker sh -c 'docker version --format "{{range .Server.Components}}{{.Name}} {{end}}" | grep -q Engine && echo docker'
+check_output "docker keeps its socket" docker sh -c 'docker version --format "{{range .Server.Components}}{{.Name}} {{end}}" | grep -q Engine && echo docker'
 berth run -d --name web -p 8000:80 berth/hello > /dev/null
 both() {
-    same "$1: berth's containers get out" "from outside" out berth run --rm app
-    same "$1: docker's get out" "from outside" out docker run --rm app
-    check "$1: berth's are reached" soon inward 8000
-    check "$1: docker's are reached" soon inward 8001
+    check_output "$1: berth's containers get out" "from outside" out berth run --rm app
+    check_output "$1: docker's get out" "from outside" out docker run --rm app
+    check "$1: berth's are reached" eventually inward 8000
+    check "$1: docker's are reached" eventually inward 8001
 }
 both "docker first"
 systemctl restart docker
@@ -29,17 +29,17 @@ ufw reload > /dev/null
 both "the firewall last"
 berth rm -f web > /dev/null
 systemctl stop berth
-same "docker's containers get out after berth has ended" "from outside" out docker run --rm app
-check "and are reached" soon inward 8001
+check_output "docker's containers get out after berth has ended" "from outside" out docker run --rm app
+check "and are reached" eventually inward 8001
 
-# As continuous integration has it: the program and its libraries come from the host.
+# A typical CI setup: the binary and its libraries are mounted from the host.
 docker run -d --name inner --privileged -v /usr:/usr:ro -v /lib:/lib:ro -v /lib64:/lib64:ro -v "$PWD:/job:ro" \
     -v inner:/var/lib/berth app berth dev > /dev/null
 inner() { docker exec inner "$@"; }
-check "an engine in a container is ready" soon inner curl -fs -o /dev/null --unix-socket /run/berth/berth.sock http://berth/_ping
+check "an engine in a container is ready" eventually inner curl -fs -o /dev/null --unix-socket /run/berth/berth.sock http://berth/_ping
 inner berth import /job/app.tar app > /dev/null
-same "its containers have limits" 67108864 inner berth run --rm -m 64m app cat /sys/fs/cgroup/memory.max
-same "and a network" "from outside" out inner berth run --rm app
+check_output "its containers have limits" 67108864 inner berth run --rm -m 64m app cat /sys/fs/cgroup/memory.max
+check_output "and a network" "from outside" out inner berth run --rm app
 docker logs inner 2>&1 | tail -n 20
 docker rm -f -v inner > /dev/null
 finish

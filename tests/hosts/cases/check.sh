@@ -1,35 +1,35 @@
-# Sourced by the others: checks that go on after a failure, and a network outside of the host.
+# Sourced by the test cases: non-fatal assertions and a simulated external network.
 
 failed=0
 
-# check WHAT COMMAND...: the command succeeds.
+# check DESCRIPTION COMMAND...: asserts that the command succeeds.
 check() {
     what=$1
     shift
-    if said=$("$@" 2>&1); then
+    if output=$("$@" 2>&1); then
         echo "ok      $what"
     else
-        said="$said (exit status $?)"
+        output="$output (exit status $?)"
         failed=$((failed + 1))
-        printf 'FAILED  %s: %s\n%s\n' "$what" "$*" "$said"
+        printf 'FAILED  %s: %s\n%s\n' "$what" "$*" "$output"
     fi
 }
 
-# same WHAT WANTED COMMAND...: it prints what is wanted; ends of lines count as blanks.
-same() {
+# check_output DESCRIPTION EXPECTED COMMAND...: asserts the command's output. Newlines count as spaces.
+check_output() {
     what=$1 wanted=$2
     shift 2
-    said=$("$@" 2>&1 | tr '\n' ' ' | sed 's/ *$//')
-    if [ "$said" = "$wanted" ]; then
+    output=$("$@" 2>&1 | tr '\n' ' ' | sed 's/ *$//')
+    if [ "$output" = "$wanted" ]; then
         echo "ok      $what"
     else
         failed=$((failed + 1))
-        printf 'FAILED  %s: %s\n  wanted: %s\n  said:   %s\n' "$what" "$*" "$wanted" "$said"
+        printf 'FAILED  %s: %s\n  wanted: %s\n  said:   %s\n' "$what" "$*" "$wanted" "$output"
     fi
 }
 
-# soon COMMAND...: it succeeds within a minute.
-soon() {
+# eventually COMMAND...: retries the command for up to a minute.
+eventually() {
     tries=0
     until "$@"; do
         tries=$((tries + 1))
@@ -38,7 +38,7 @@ soon() {
     done
 }
 
-# The way out of the host, with a web server, and a name server that knows them.
+# Creates an external network on the default route, with a web server and a DNS server.
 make_outside() {
     ip netns add outside
     ip link add up0 type veth peer name up1 netns outside
@@ -58,7 +58,7 @@ make_outside() {
     systemctl restart systemd-resolved
 }
 
-# An image with busybox, as an archive.
+# Creates a busybox image archive.
 make_image() {
     mkdir -p rootfs/bin rootfs/tmp
     cp /bin/busybox rootfs/bin/

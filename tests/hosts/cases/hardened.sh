@@ -1,5 +1,5 @@
 #!/bin/sh
-# What Fedora and Ubuntu do otherwise: firewalld, hardened settings of the kernel, and a tunnel beside.
+# Tests where Fedora and Ubuntu differ from Debian (firewalld, hardened sysctls), and a VPN tunnel.
 . ./check.sh
 make_outside
 make_image
@@ -15,7 +15,7 @@ done
 check "users without rights make no namespaces" sysctl -qw kernel.unprivileged_userns_clone=0
 check "firewalld starts" systemctl start firewalld
 
-# A tunnel as a VPN has it, to a host behind it.
+# A VPN-style tunnel to a remote host.
 ip netns add far
 ip link add far0 type veth peer name far1 netns far
 ip address add 198.51.100.2/24 dev far0
@@ -40,9 +40,9 @@ check "the service starts" systemctl start berth
 berth import app.tar app > /dev/null
 berth run -d --name web -p 8000:80 berth/hello > /dev/null
 both() {
-    same "$1: a container gets out" "from outside" out berth run --rm app
-    check "$1: a container is reached" soon inward 8000
-    same "$1: a container reaches what is behind the tunnel" "from afar" \
+    check_output "$1: a container gets out" "from outside" out berth run --rm app
+    check "$1: a container is reached" eventually inward 8000
+    check_output "$1: a container reaches what is behind the tunnel" "from afar" \
         berth run --rm app timeout 30 wget -qO- http://10.99.0.1/far.html
     check "$1: who is behind the tunnel gets out" ip netns exec far curl -fsS -m 20 -o /dev/null http://192.0.2.1/
 }
@@ -52,8 +52,8 @@ firewall-cmd -q --zone=trusted --change-interface=far0
 firewall-cmd -q --zone=trusted --change-interface=vpn0
 sleep 6
 both "firewalld loaded anew"
-same "limits hold" 67108864 berth run --rm -m 64m app cat /sys/fs/cgroup/memory.max
+check_output "limits hold" 67108864 berth run --rm -m 64m app cat /sys/fs/cgroup/memory.max
 berth run -d --name logged --log-driver journald app echo "a line for the journal" > /dev/null
 in_journal() { journalctl CONTAINER_NAME=logged -o cat --no-pager | grep -q "a line for the journal"; }
-check "lines reach the journal" soon in_journal
+check "lines reach the journal" eventually in_journal
 finish

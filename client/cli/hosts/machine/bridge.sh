@@ -1,10 +1,10 @@
-# What local.sh and qemu.sh begin with: SCRIPT ACTION FOLDER NUMBER [WORD...]. NUMBER is the last part of the machine's address.
+# Prepended to local.sh and qemu.sh. Usage: SCRIPT ACTION DIR NUMBER [ARG...]. NUMBER is the last octet of the machine's address.
 set -eu
 action=$1 folder=$2 number=$3
 shift 3
 PATH=$PATH:/usr/sbin:/sbin
 bridge=berth-machines net=198.19.255 link=berth-m$number
-# The same hardware address after each start: the neighbours remember it.
+# Keep the MAC address stable across restarts, because neighbours cache it.
 mac=02:62:65:72:00:$(printf %02x "$number")
 
 is_down() { ! is_up; }

@@ -1,7 +1,7 @@
-# A machine in namespaces of this host. It follows bridge.sh.
+# A machine that runs in namespaces on this host. Appended to bridge.sh.
 
-# The first process of the machine. It collects those that end; when it ends itself, all do. Until /proc is mounted anew, that
-# shows the number which this host knows the process by.
+# The machine's init process. It reaps orphans, and its exit kills all other processes. It reads its host PID from /proc
+# before mounting a new /proc.
 first='
     read -r pid _ < /proc/self/stat
     mount -t proc proc /proc

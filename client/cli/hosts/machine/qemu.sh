@@ -1,11 +1,11 @@
-# A virtual machine on this host. It follows bridge.sh.
+# A virtual machine on this host. Appended to bridge.sh.
 cd "$folder"
 
 is_up() {
     pid=$(cat pid 2> /dev/null) && [ -n "$pid" ] && [ "/proc/$pid/cwd" -ef . ] && grep -qs '^qemu' "/proc/$pid/comm"
 }
 
-# What cloud-init reads at the first start. The host key is made here, so that ssh knows the machine before it meets it.
+# Writes the cloud-init seed. The host key is generated here, so that ssh can verify the first connection.
 make_seed() {
     for key in key host-key; do ssh-keygen -q -t ed25519 -N '' -C berth -f "$key"; done
     echo "$net.$number $(cat host-key.pub)" > known-hosts
@@ -41,7 +41,7 @@ case $action in
         [ "$bytes" -ge $(($3 * 1048576)) ] || qemu-img resize -q disk "$3M"
         make_seed "$1"
         ;;
-    # FLAG...: those of QEMU for memory and processors.
+    # FLAG...: QEMU's memory and CPU flags.
     up)
         is_up && exit
         mkdir -p log

@@ -1,4 +1,4 @@
-# Runs as root on a machine: service.sh ETC ACTION [WORD...]. ETC is the folder for Berth's settings there.
+# Runs as root on a machine: service.sh ETC ACTION [ARG...]. ETC is Berth's configuration directory there.
 set -eu
 etc=$1 action=$2
 shift 2
@@ -8,12 +8,12 @@ pid_file=/run/berth-service.pid
 
 has_systemd() { [ -d /run/systemd/system ]; }
 
-# A process that has ended keeps its number until its parent has asked for it.
-runs() {
+# Excludes zombies, which keep their PID until they are reaped.
+is_running() {
     pid=$(cat "$pid_file" 2> /dev/null) && [ -n "$pid" ] && grep -qs "^$pid (berth) [^Z]" "/proc/$pid/stat"
 }
 
-# Repeats a command for so many tenths of a second.
+# within TENTHS COMMAND...: retries a command for up to TENTHS tenths of a second.
 within() {
     left=$1
     shift
@@ -24,14 +24,14 @@ within() {
     done
 }
 
-is_down() { ! runs; }
-has_answered() { "$berth" info || ! runs; }
+is_down() { ! is_running; }
+is_ready_or_down() { "$berth" info || ! is_running; }
 
 stop() {
     if has_systemd; then
         systemctl daemon-reload
         systemctl stop berth.service
-    elif runs; then
+    elif is_running; then
         kill "$pid"
         within 600 is_down || { echo "berth has not ended within a minute" >&2; exit 1; }
     fi
@@ -43,13 +43,13 @@ start() {
         systemctl start berth.service || { journalctl --no-pager -o cat -n 5 -u berth.service >&2; exit 1; }
         return
     fi
-    runs && return
-    # The shell in between writes the number that berth will have.
+    is_running && return
+    # The intermediate shell writes its PID, which berth inherits through exec.
     rm -f "$pid_file"
     setsid -f sh -c 'echo $$ > "$1" && exec "$2" dev --config "$3"' sh "$pid_file" "$berth" "$etc/berth.toml" \
         < /dev/null >> /var/log/berth.log 2>&1
-    within 20 runs || true
-    if ! within 600 has_answered || ! runs; then
+    within 20 is_running || true
+    if ! within 600 is_ready_or_down || ! is_running; then
         tail -n 5 /var/log/berth.log >&2
         exit 1
     fi
@@ -63,7 +63,7 @@ case $action in
         if has_systemd; then echo systemd; else echo none; fi
         if [ -e /usr/bin/berth ] && [ ! -e "$etc/berth.toml" ]; then echo packaged; else echo free; fi
         ;;
-    # The program comes on standard input. One that runs keeps its file.
+    # Reads the binary from standard input. The rename leaves a running binary intact.
     install)
         mkdir -p /usr/local/bin
         trap 'rm -f "$berth.new"' EXIT
@@ -73,7 +73,7 @@ case $action in
         sync "$berth.new"
         mv -f "$berth.new" "$berth"
         ;;
-    # UNIT. The settings come on standard input, and may have a password.
+    # UNIT. Reads the configuration, which may contain a password, from standard input.
     configure)
         mkdir -p "$etc"
         (umask 077 && cat > "$etc/berth.toml.new")
@@ -85,14 +85,14 @@ case $action in
         if has_systemd; then printf '%s\n' "$1" > /etc/hostname; fi
         printf %s "$1" > /proc/sys/kernel/hostname
         ;;
-    # NAMES: a new authority, so that all earlier certificates of clients are void.
+    # NAMES. Creates a new CA, which invalidates all earlier client certificates.
     certify)
         rm -rf "$etc/tls.new"
         "$berth" cert server --dir "$etc/tls.new" --days 1080 --hosts "$1" > /dev/null 2>&1
         rm -rf "$etc/tls"
         mv "$etc/tls.new" "$etc/tls"
         ;;
-    # Prints the authority, a new certificate for a client, and its key.
+    # Prints the CA certificate, a new client certificate and its key.
     credentials)
         name=client-$$
         trap 'rm -f "$etc/tls/$name.pem" "$etc/tls/$name-key.pem"' EXIT
@@ -108,23 +108,23 @@ case $action in
         stop
         start
         ;;
-    # Waits until the store of the cluster answers by a majority.
+    # Waits until a quorum read of the cluster store succeeds.
     settle)
         within 300 "$berth" ls --quorum / || "$berth" ls --quorum / > /dev/null
         ;;
-    # Waits until the machine has read the list of hosts: a slow one has not when its join returns.
+    # Waits until the machine has loaded the host list. On a slow machine, the join returns before that.
     listed)
         within 300 "$berth" hosts || "$berth" hosts > /dev/null
         ;;
-    # Ends the containers, and removes their network and cgroups. Each WORD is a flag of the engine.
+    # Stops the containers and removes their network and cgroups. Each ARG is an engine flag.
     clear)
-        # Otherwise the cluster would wait for this host as for an upgrade.
+        # Without this file, the cluster would assume an upgrade and wait for this host.
         trap 'rm -f /run/berth-shutdown' EXIT
         : > /run/berth-shutdown
         stop
         "$berth" engine --stop-containers --until-stdin-ends --listen-dns '' "$@" < /dev/null 2> /dev/null
         ;;
-    # Waits until the system has started, whether all of its services have or not.
+    # Waits until boot has finished, even if some services failed.
     booted) if has_systemd; then systemctl is-system-running --wait > /dev/null || true; fi ;;
     reboot) shutdown -r now ;;
     poweroff) shutdown -h now ;;

@@ -1,28 +1,28 @@
-// Asks the store, as whoever looks at the page: with the browser's client certificate, or as a user who signed in.
+// The store client. Authenticates with the browser's client certificate or as the signed-in user.
 
 const API = new URL('../v2/', import.meta.url);
-/** An answer that takes longer is given up. */
-const PATIENCE_MS = 30_000;
+/** Default request timeout. */
+const REQUEST_TIMEOUT_MS = 30_000;
 
-/** The numbers of the keys API's errors that the page knows. */
+/** The keys API error codes that the page handles. */
 export const NOT_FOUND = 100;
 export const COMPARE_FAILED = 101;
 export const EXISTS = 105;
 export const NOT_EMPTY = 108;
 export const CLEARED = 401;
 
-/** Name and header of the user; they live in this page's memory and nowhere else. */
+/** The user's name and Authorization header, kept only in memory. */
 let user = null;
 
-/** Why the store did not do something. `status` is 0 if nobody answered, `code` the number of the keys API. */
-export class Refused extends Error {
+/** A failed request. `status` is 0 if there was no response; `code` is the keys API error code. */
+export class RequestError extends Error {
   constructor(message, status = 0, code = 0, index = 0) {
     super(message);
     Object.assign(this, { status, code, index });
   }
 
-  /** Whether somebody else might be let in. */
-  get isRight() {
+  /** Whether signing in as another user might help. */
+  get isUnauthorized() {
     return this.status === 401;
   }
 }
@@ -30,7 +30,7 @@ export class Refused extends Error {
 /** The name of the user who signed in. */
 export const userName = () => user?.name ?? '';
 
-/** Who the next requests come from; nobody without a name. Gives a function that takes it back. */
+/** Sets the credentials for later requests; an empty name signs out. Returns an undo function. */
 export function signIn(name, password) {
   const before = user;
   const bytes = new TextEncoder().encode(`${name}:${password}`);
@@ -43,26 +43,26 @@ export function signIn(name, password) {
 /** The parts of a key's path. */
 export const parts = (key) => key.split('/').filter((part) => part !== '');
 
-/** A key as somebody typed it, in the form in which the store tells it; that of the root is an empty text. */
+/** Normalizes a key to the form that the store returns. The root is the empty string. */
 export const canonical = (key) =>
   parts(key)
     .map((part) => `/${part}`)
     .join('');
 
-/** The directory that a key is in; that of the root is the root, an empty text. */
+/** A key's parent directory. The root (the empty string) is its own parent. */
 export const parent = (key) => key.slice(0, Math.max(0, key.lastIndexOf('/')));
 
 /** The last part of a key's path. */
 export const nameOf = (key) => key.slice(key.lastIndexOf('/') + 1);
 
-/** A key in a URL, and in a shell. Browsers take `.` and `..` out of paths, and would ask for another key. */
+/** Escapes a key for URLs and shells. Rejects `.` and `..`, which browsers would resolve to another key. */
 export function encoded(key) {
   const encode = (part) => {
-    if (part === '.' || part === '..') throw new Refused('a part of a key cannot be "." or ".."');
+    if (part === '.' || part === '..') throw new RequestError('a part of a key cannot be "." or ".."');
     try {
-      return encodeURIComponent(part).replace(/[!'()*]/g, (sign) => `%${sign.charCodeAt(0).toString(16)}`);
+      return encodeURIComponent(part).replace(/[!'()*]/g, (char) => `%${char.charCodeAt(0).toString(16)}`);
     } catch {
-      throw new Refused('the key has a sign that cannot be sent');
+      throw new RequestError('the key has a sign that cannot be sent');
     }
   };
   return parts(key)
@@ -73,7 +73,7 @@ export function encoded(key) {
 /** The URL of a key, for other programs. */
 export const address = (key) => new URL(`keys${encoded(key) || '/'}`, API).href;
 
-/** A form. Only what has a meaning there is escaped: a megabyte of text must not become three. */
+/** Encodes a form, escaping only special characters so that a large value does not triple in size. */
 function form(fields) {
   const escape = (text) =>
     String(text)
@@ -83,68 +83,70 @@ function form(fields) {
   return given.map(([name, value]) => `${name}=${escape(value)}`).join('&');
 }
 
-/** Sends a request below `/v2/`; gives the answer if it is a success. */
+/** Sends a request to a path under `/v2/`. Returns the response, or throws if it is an error. */
 export async function send(path, { method = 'GET', body, signal } = {}) {
   const headers = user ? { Authorization: user.header } : {};
   if (body !== undefined) headers['Content-Type'] = 'application/x-www-form-urlencoded';
-  let answer;
+  let response;
   try {
-    answer = await fetch(new URL(path, API), {
+    response = await fetch(new URL(path, API), {
       method,
       headers,
       body,
-      signal: signal ?? AbortSignal.timeout(PATIENCE_MS),
+      signal: signal ?? AbortSignal.timeout(REQUEST_TIMEOUT_MS),
       cache: 'no-store',
       redirect: 'error',
     });
   } catch (error) {
     if (error.name === 'AbortError') throw error;
-    throw new Refused(method === 'GET' ? 'the store does not answer' : 'no answer: it may or may not have been done');
+    throw new RequestError(
+      method === 'GET' ? 'the store does not answer' : 'no answer: it may or may not have been done',
+    );
   }
-  if (answer.ok) return answer;
-  throw refusal(answer.status, await answer.text().catch(() => ''));
+  if (response.ok) return response;
+  throw parseError(response.status, await response.text().catch(() => ''));
 }
 
-function refusal(status, text) {
-  let said = {};
+function parseError(status, text) {
+  let parsed = {};
   try {
-    said = JSON.parse(text) ?? {};
+    parsed = JSON.parse(text) ?? {};
   } catch {
-    // Gateways and others in between answer in plain text.
+    // Gateways and proxies send plain-text errors.
   }
-  const words = [said.message, said.cause].filter(Boolean).join(': ') || text.trim().slice(0, 200);
-  if (status === 401) return new Refused('not permitted', status, said.errorCode);
-  if (status === 501) return new Refused('this gateway lets only reads through', status);
-  return new Refused(words || `the answer was ${status}`, status, said.errorCode, said.index);
+  const description = [parsed.message, parsed.cause].filter(Boolean).join(': ') || text.trim().slice(0, 200);
+  if (status === 401) return new RequestError('not permitted', status, parsed.errorCode);
+  if (status === 501) return new RequestError('this gateway lets only reads through', status);
+  return new RequestError(description || `the answer was ${status}`, status, parsed.errorCode, parsed.index);
 }
 
-/** A document below `/v2/`. */
+/** Fetches JSON from a path under `/v2/`. */
 export const json = async (path) => (await send(path)).json();
 
-/** Whether the member that answers is healthy. */
+/** Resolves if the member serving this page is healthy. */
 export const healthy = () => send('../health').then(() => true);
 
 /**
- * A key and the store's index; no node if it is not there. Directories are asked for with a slash behind them, by which a
- * right to all that is in them suffices.
+ * Reads a key and the store index; `node` is null if the key does not exist. Directories are requested with a
+ * trailing slash, so that permission on their contents is enough.
  */
 export async function read(key, { directory = false, recursive = false } = {}) {
   try {
     const slash = directory || recursive || !key ? '/' : '';
-    const answer = await send(`keys${encoded(key)}${slash}${recursive ? '?recursive=true' : ''}`);
-    const index = Number(answer.headers.get('X-Etcd-Index'));
-    return { node: (await answer.json()).node, index };
+    const response = await send(`keys${encoded(key)}${slash}${recursive ? '?recursive=true' : ''}`);
+    const index = Number(response.headers.get('X-Etcd-Index'));
+    return { node: (await response.json()).node, index };
   } catch (error) {
     if (error.code !== NOT_FOUND) throw error;
     return { node: null, index: error.index };
   }
 }
 
-/** Writes a key; `fields` are those of the keys API. Gives the new node. */
+/** Writes a key and returns the new node. `fields` are keys API parameters. */
 export async function write(key, fields) {
-  const answer = await send(`keys${encoded(key)}`, { method: 'PUT', body: form(fields) });
-  return (await answer.json()).node;
+  const response = await send(`keys${encoded(key)}`, { method: 'PUT', body: form(fields) });
+  return (await response.json()).node;
 }
 
-/** Deletes a key; `fields` are those of the keys API. */
+/** Deletes a key. `fields` are keys API parameters. */
 export const remove = (key, fields) => send(`keys${encoded(key)}?${form(fields)}`, { method: 'DELETE' });

@@ -1,15 +1,15 @@
-// Services and their instances, out of the keys in which engines register them.
+// The service catalog, built from the registrations that engines write.
 
 import { canonical, parts, read } from './api.js';
-import { isBelow, isGone } from './tree.js';
+import { isBelow, isRemoval } from './tree.js';
 
-/** The directory of services: `/ui?prefix=/apps` for engines that have another `--prefix`. */
-const asked = new URLSearchParams(window.location.search).get('prefix') ?? '/services';
-export const PREFIX = canonical(asked);
-/** What engines tell of each instance, also of those that are not found; hidden from who lists the services. */
+/** The registration prefix. Open `/ui?prefix=/apps` for engines with a different `--prefix`. */
+const prefixParam = new URLSearchParams(window.location.search).get('prefix') ?? '/services';
+export const PREFIX = canonical(prefixParam);
+/** Hidden directory with a JSON document per instance, including instances that are not discoverable. */
 export const DOCUMENTS = `${PREFIX}/_instances`;
 
-/** The states of an instance, and how each is shown. The best come first. */
+/** The CSS class for each instance state, healthiest first. */
 export const STATES = {
   healthy: 'good',
   registered: 'good',
@@ -23,29 +23,30 @@ export const STATES = {
 
 const byName = new Intl.Collator('en', { numeric: true });
 
-/** What is shown of somebody's document at most: signs of each text, and entries of each list. */
-const LONGEST = 500;
-const MOST = 50;
+/** Display limits for a document: characters per string and entries per list. */
+const MAX_TEXT_LENGTH = 500;
+const MAX_LIST_LENGTH = 50;
 
-/** A text of somebody's document; empty if there is none. */
-const text = (value) => (typeof value === 'string' || typeof value === 'number' ? String(value).slice(0, LONGEST) : '');
-const list = (value) => (Array.isArray(value) ? value.slice(0, MOST) : []);
+/** Converts an untrusted field to a truncated string; empty if it is missing. */
+const text = (value) =>
+  typeof value === 'string' || typeof value === 'number' ? String(value).slice(0, MAX_TEXT_LENGTH) : '';
+const list = (value) => (Array.isArray(value) ? value.slice(0, MAX_LIST_LENGTH) : []);
 
-/** The place of an engine's API; empty for anything else, which no link may lead to. */
-const engineUrl = (said) => (/^https:\/\/[\w.:[\]-]+$/.test(said) ? said : '');
+/** Validates an engine API URL. Anything else becomes empty, so that the page never links to it. */
+const engineUrl = (raw) => (/^https:\/\/[\w.:[\]-]+$/.test(raw) ? raw : '');
 
-/** An instance as its document has it; nothing if that cannot be read. */
+/** Parses an instance document. Returns null if it is invalid. */
 function instance(key, value) {
   const [service, id, more] = parts(key.slice(DOCUMENTS.length));
   if (!id || more) return null;
-  let said;
+  let raw;
   try {
-    said = JSON.parse(value);
+    raw = JSON.parse(value);
   } catch {
     return null;
   }
-  if (typeof said !== 'object' || said === null) return null;
-  const ports = list(said.ports).map((port) => ({
+  if (typeof raw !== 'object' || raw === null) return null;
+  const ports = list(raw.ports).map((port) => ({
     port: text(port?.port),
     protocol: text(port?.protocol),
     address: text(port?.address),
@@ -55,41 +56,41 @@ function instance(key, value) {
     service,
     id,
     ports,
-    name: text(said.name) || id,
-    host: text(said.host),
-    engine: engineUrl(text(said.engine)),
-    image: text(said.image),
-    tags: list(said.tags).map(text).filter(Boolean),
-    attributes: list(Object.entries(said.attributes ?? {})).map((pair) => pair.map(text)),
-    state: Object.hasOwn(STATES, said.state) ? said.state : 'unhealthy',
-    reason: text(said.reason) || (Object.hasOwn(STATES, said.state) ? '' : `state: ${text(said.state) || 'none'}`),
-    since: text(said.since),
+    name: text(raw.name) || id,
+    host: text(raw.host),
+    engine: engineUrl(text(raw.engine)),
+    image: text(raw.image),
+    tags: list(raw.tags).map(text).filter(Boolean),
+    attributes: list(Object.entries(raw.attributes ?? {})).map((pair) => pair.map(text)),
+    state: Object.hasOwn(STATES, raw.state) ? raw.state : 'unhealthy',
+    reason: text(raw.reason) || (Object.hasOwn(STATES, raw.state) ? '' : `state: ${text(raw.state) || 'none'}`),
+    since: text(raw.since),
   };
 }
 
 /** The host of `HOST:PORT`. */
-const hostOf = (place) => place.replace(/:\d+$/, '').replace(/^\[(.*)\]$/, '$1');
+const hostOf = (endpoint) => endpoint.replace(/:\d+$/, '').replace(/^\[(.*)\]$/, '$1');
 
-/** An instance as a plain key has it; nothing if the key stands elsewhere than those of instances. */
+/** Builds an instance from a plain key. Returns null unless the path is `PREFIX/SERVICE/ENTRY`. */
 function plain(key, value) {
-  const [service, place, more] = parts(key.slice(PREFIX.length));
-  if (!place || more) return null;
-  const [, port = '', protocol = '', id = ''] = /^(\d+)-([a-z]+)(?:\.(.+))?$/.exec(place) ?? [];
+  const [service, endpoint, more] = parts(key.slice(PREFIX.length));
+  if (!endpoint || more) return null;
+  const [, port = '', protocol = '', id = ''] = /^(\d+)-([a-z]+)(?:\.(.+))?$/.exec(endpoint) ?? [];
   const ports = [{ port, protocol, address: value }];
-  const name = port ? `${port}/${protocol}` : place;
-  const nothing = { engine: '', image: '', tags: [], attributes: [], reason: '', since: '' };
-  return { key, service, id, ports, name, host: hostOf(value), state: 'registered', plain: true, ...nothing };
+  const name = port ? `${port}/${protocol}` : endpoint;
+  const defaults = { engine: '', image: '', tags: [], attributes: [], reason: '', since: '' };
+  return { key, service, id, ports, name, host: hostOf(value), state: 'registered', plain: true, ...defaults };
 }
 
 const ranks = new Map(Object.keys(STATES).map((state, rank) => [state, rank]));
 
-/** Instances in order; those in trouble come first. */
+/** Sorts instances, least healthy first. */
 export const inOrder = (instances) =>
   instances.toSorted(
-    (one, other) => ranks.get(other.state) - ranks.get(one.state) || byName.compare(one.name, other.name),
+    (entry, other) => ranks.get(other.state) - ranks.get(entry.state) || byName.compare(entry.name, other.name),
   );
 
-/** The keys below the directory of services, and the instance that each tells of. */
+/** The keys under the registration prefix, and the instance that each describes. */
 export class Catalog {
   constructor(changed) {
     this.changed = changed;
@@ -99,14 +100,14 @@ export class Catalog {
     this.clear();
   }
 
-  /** Forgets everything, as when somebody else looks. */
+  /** Clears all state, for example when the user changes. */
   clear() {
     this.plain.clear();
     this.documents.clear();
-    Object.assign(this, { ready: false, isRead: false, error: null, built: null });
+    Object.assign(this, { ready: false, isRead: false, error: null, cached: null });
   }
 
-  /** Reads the plain keys; gives the index of the list. */
+  /** Reads the plain keys and returns the store index. */
   async loadPlain() {
     return this.fill(PREFIX, this.plain);
   }
@@ -121,70 +122,70 @@ export class Catalog {
     try {
       const { node, index } = await read(key, { recursive: true });
       values.clear();
-      const add = (child) => (child.dir ? (child.nodes ?? []).forEach(add) : this.note(values, child));
+      const add = (child) => (child.dir ? (child.nodes ?? []).forEach(add) : this.updateEntry(values, child));
       if (node) add(node);
-      this.built = null;
+      this.cached = null;
       if (values === this.plain) Object.assign(this, { isRead: true, error: null });
       return index;
     } catch (error) {
-      // Documents are more than older engines write, and more than everybody may read.
+      // Documents are optional: older engines do not write them, and the user may lack permission.
       if (values === this.plain) this.error = error;
       throw error;
     } finally {
       this.reading -= 1;
-      // Before all is there, half of it would look wrong.
+      // Wait for both reads, because partial data would be misleading.
       this.ready ||= this.isRead && !this.reading;
       this.changed();
     }
   }
 
-  note(values, { key, value }) {
-    const one = (values === this.documents ? instance : plain)(key, value);
-    if (one) values.set(key, one);
+  updateEntry(values, { key, value }) {
+    const entry = (values === this.documents ? instance : plain)(key, value);
+    if (entry) values.set(key, entry);
     else values.delete(key);
   }
 
-  /** Takes over a change. */
-  hear(event) {
+  /** Applies a watch event. */
+  applyEvent(event) {
     const { key, dir } = event.node;
     if (!isBelow(key, PREFIX) && !isBelow(PREFIX, key)) return;
     const values = isBelow(key, DOCUMENTS) ? this.documents : this.plain;
-    if (isGone(event)) {
+    if (isRemoval(event)) {
       for (const map of [this.plain, this.documents]) {
         if (!dir) map.delete(key);
         else for (const known of [...map.keys()]) if (isBelow(known, key)) map.delete(known);
       }
     } else if (!dir) {
-      this.note(values, event.node);
+      this.updateEntry(values, event.node);
     }
-    this.built = null;
+    this.cached = null;
     this.changed();
   }
 
-  /** All instances; a plain key is one if no document accounts for it. */
+  /** All instances. A plain key counts as one only if no document covers it. */
   instances() {
-    if (this.built) return this.built;
-    const told = [...this.documents.values()];
+    if (this.cached) return this.cached;
+    const documented = [...this.documents.values()];
     const known = new Set();
-    for (const { service, name, ports } of told) {
-      // A container stands under its own name, too.
+    for (const { service, name, ports } of documented) {
+      // A container is also registered under its own name.
       for (const { address } of ports) known.add(`${service}/${address}`).add(`${name}/${address}`);
     }
     const rest = [...this.plain.values()].filter(({ service, ports }) => !known.has(`${service}/${ports[0].address}`));
-    this.built = [...told, ...rest];
-    return this.built;
+    this.cached = [...documented, ...rest];
+    return this.cached;
   }
 
-  /** Instances by what `name` says of them: groups in the order of their titles. */
+  /** Groups instances by `name(instance)`, sorted by title. */
   groups(name) {
     const groups = new Map();
-    for (const one of this.instances()) {
-      const title = name(one);
+    for (const entry of this.instances()) {
+      const title = name(entry);
       const group = groups.get(title);
-      if (group) group.push(one);
-      else groups.set(title, [one]);
+      if (group) group.push(entry);
+      else groups.set(title, [entry]);
     }
-    const sorted = [...groups].sort(([one], [other]) => byName.compare(one, other));
+    const sorted = [...groups].sort(([entry], [other]) => byName.compare(entry, other));
     return sorted.map(([title, instances]) => ({ title, instances }));
   }
 }

@@ -1,8 +1,8 @@
-// Buttons that copy a text, and commands to type.
+// Copy buttons and copyable shell commands.
 
 import { el, icon } from './dom.js';
 
-const SHOWN_MS = 1500;
+const FEEDBACK_MS = 1500;
 
 /** A button that copies; `text` may be a function. */
 export function copyButton(text, label = 'Copy') {
@@ -16,12 +16,12 @@ export function copyButton(text, label = 'Copy') {
     setTimeout(() => {
       button.replaceChildren(icon('copy'));
       button.title = label;
-    }, SHOWN_MS);
+    }, FEEDBACK_MS);
   });
   return button;
 }
 
-/** Copies a text. Without TLS browsers have only the old way, from a field. */
+/** Copies text to the clipboard. The Clipboard API needs TLS, so this falls back to `execCommand`. */
 async function copy(text) {
   try {
     await navigator.clipboard.writeText(text);
@@ -39,6 +39,6 @@ async function copy(text) {
   }
 }
 
-/** A command to type, with a button that copies it. */
+/** A shell command with a copy button. */
 export const command = (line) =>
   el('div', { class: 'command' }, el('code', {}, line), copyButton(line, 'Copy the command'));

@@ -1,9 +1,9 @@
-// Dialogs: a question before something is lost, and who looks.
+// Confirmation and sign-in dialogs.
 
 import { canonical, read, signIn, userName } from './api.js';
 import { el } from './dom.js';
 
-/** Shows a dialog; it goes when it is closed, by Esc too. */
+/** Shows a modal dialog and removes it when it is closed, including by Esc. */
 export function show(...content) {
   const before = document.activeElement;
   const dialog = el('dialog', {}, ...content);
@@ -19,47 +19,47 @@ export function show(...content) {
 const buttons = (cancel, ...others) =>
   el('footer', {}, el('button', { type: 'button', class: 'quiet', onclick: cancel }, 'Cancel'), ...others);
 
-/** Asks whether to go on; `act` does it, and what it fails with is said in the dialog. */
-export function ask(question, details, word, act) {
-  const trouble = el('p', { class: 'trouble', role: 'alert' });
-  const go = el('button', { type: 'submit', class: 'danger' }, word);
+/** Asks for confirmation, then runs `action`. Errors are shown in the dialog. */
+export function confirmAction(question, details, submitLabel, action) {
+  const errorNotice = el('p', { class: 'trouble', role: 'alert' });
+  const submit = el('button', { type: 'submit', class: 'danger' }, submitLabel);
   const form = el(
     'form',
     {},
     el('h2', {}, question),
     el('div', {}, details),
-    trouble,
-    buttons(() => dialog.close(), go),
+    errorNotice,
+    buttons(() => dialog.close(), submit),
   );
   const dialog = show(form);
   form.addEventListener('submit', async (event) => {
     event.preventDefault();
-    go.disabled = true;
+    submit.disabled = true;
     try {
-      await act();
+      await action();
       dialog.close();
     } catch (error) {
-      trouble.textContent = error.message;
-      go.disabled = false;
+      errorNotice.textContent = error.message;
+      submit.disabled = false;
     }
   });
 }
 
 const field = (label, props) => el('label', {}, label, el('input', { required: true, ...props }));
 
-/** Asks for a user of the store. `done` is called with the directory to begin at, once somebody else looks. */
+/** Shows the sign-in dialog. After a sign-in or sign-out, calls `done` with the start directory. */
 export function login(done) {
   const name = field('User', { name: 'user', autocomplete: 'username', value: userName() });
   const password = field('Password', { name: 'password', type: 'password', autocomplete: 'current-password' });
   const start = field('Directory that this user may read', { name: 'directory', value: '/', spellcheck: 'false' });
-  const trouble = el('p', { class: 'trouble', role: 'alert' });
-  const go = el('button', { type: 'submit', class: 'first' }, 'Sign in');
-  const out = () => {
+  const errorNotice = el('p', { class: 'trouble', role: 'alert' });
+  const submit = el('button', { type: 'submit', class: 'first' }, 'Sign in');
+  const signOut = () => {
     signIn('', '');
     dialog.close();
     done('');
   };
-  const leave = userName() && el('button', { type: 'button', onclick: out }, 'Sign out');
+  const signOutButton = userName() && el('button', { type: 'button', onclick: signOut }, 'Sign out');
   const form = el(
     'form',
     { id: 'login' },
@@ -72,32 +72,32 @@ export function login(done) {
     name,
     password,
     start,
-    trouble,
-    buttons(() => dialog.close(), leave, go),
+    errorNotice,
+    buttons(() => dialog.close(), signOutButton, submit),
   );
   const dialog = show(form);
   form.addEventListener('submit', async (event) => {
     event.preventDefault();
-    go.disabled = true;
+    submit.disabled = true;
     const directory = canonical(start.lastChild.value);
-    trouble.textContent = await attempt(name.lastChild.value, password.lastChild.value, directory);
-    go.disabled = false;
-    if (trouble.textContent) return;
+    errorNotice.textContent = await attempt(name.lastChild.value, password.lastChild.value, directory);
+    submit.disabled = false;
+    if (errorNotice.textContent) return;
     dialog.close();
     done(directory);
   });
 }
 
-/** Signs in if the store lets this user look at the directory; else gives the reason why not. */
+/** Signs in if the user may read the directory; otherwise returns an error message. */
 async function attempt(name, password, directory) {
   if (name.includes(':')) return 'the name of a user has no colon';
-  const back = signIn(name, password);
+  const undo = signIn(name, password);
   try {
     await read(directory, { directory: true });
     return '';
   } catch (error) {
-    back();
-    if (!error.isRight) return error.message;
+    undo();
+    if (!error.isUnauthorized) return error.message;
     return `wrong user or password, or no right to read ${directory || '/'}`;
   }
 }

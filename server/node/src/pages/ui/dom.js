@@ -1,12 +1,12 @@
-// Builds elements. What others wrote becomes text or the value of an attribute, never markup.
+// DOM helpers. Untrusted input becomes text or an attribute value, never markup.
 
-/** Signs that are not seen, or that change the direction of what stands beside them. */
-const UNSEEN =
+/** Invisible characters and bidirectional controls. */
+const INVISIBLE_CHARS =
   /[\u0000-\u001f\u007f-\u009f\u00ad\u061c\u115f\u1160\u180e\u200b-\u200f\u2028-\u202f\u2060-\u206f\u3164\ufeff\ufff9-\ufffb]/g;
 
 /**
- * Makes an element. `props` are attributes; those named `on…` are listeners, and those without a value are left out, as
- * are such children.
+ * Creates an element. `props` are attributes, except that `on…` props are event listeners. Null, undefined and false
+ * props and children are skipped.
  */
 export function el(name, props, ...children) {
   const element = document.createElement(name);
@@ -19,35 +19,35 @@ export function el(name, props, ...children) {
   return element;
 }
 
-/** A name in one line, with every unseen sign written out, so that no two names look alike. */
-export function visible(text) {
-  return text.replace(UNSEEN, (sign) => `\\u{${sign.charCodeAt(0).toString(16)}}`);
+/** Escapes invisible characters and line breaks, so that different names look different. */
+export function escapeInvisible(text) {
+  return text.replace(INVISIBLE_CHARS, (char) => `\\u{${char.charCodeAt(0).toString(16)}}`);
 }
 
-/** The beginning of a value in one line. */
+/** A one-line preview of a value. */
 export const preview = (text, length) =>
-  el('span', { class: 'preview' }, el('bdi', {}, visible(text.slice(0, length).replace(/\s+/g, ' '))));
+  el('span', { class: 'preview' }, el('bdi', {}, escapeInvisible(text.slice(0, length).replace(/\s+/g, ' '))));
 
-/** Text of others, kept apart from what stands beside it. */
-export function foreign(text, kind) {
-  return el('bdi', { class: kind }, visible(String(text)));
+/** Untrusted text, isolated so that it cannot change the direction of adjacent text. */
+export function untrusted(text, kind) {
+  return el('bdi', { class: kind }, escapeInvisible(String(text)));
 }
 
-/** What each parent was last given: by key its mark and its element. */
+/** The last rendered children of each parent: a map from key to version and element. */
 const shown = new WeakMap();
 
 /**
- * Makes the children of `parent` those of `items`, in their order. An element stays, with its focus, for as long as the
- * `mark` of its item does; `make` builds it. Gives the elements.
+ * Reconciles the children of `parent` with `items`, and returns them. An element is reused, and keeps its focus, until
+ * the `fingerprint` of its item changes; `make` builds a new one.
  */
-export function sync(parent, items, { key, mark, make }) {
+export function sync(parent, items, { key, fingerprint, make }) {
   const before = shown.get(parent) ?? new Map();
   const now = new Map();
   for (const item of items) {
     const id = key(item);
-    const sign = mark(item);
+    const version = fingerprint(item);
     const old = before.get(id);
-    now.set(id, old?.sign === sign ? old : { sign, element: make(item), replaces: old?.element });
+    now.set(id, old?.version === version ? old : { version, element: make(item), replaces: old?.element });
   }
   shown.set(parent, now);
   const kept = new Set([...now.values()].map(({ element }) => element));
@@ -63,7 +63,7 @@ export function sync(parent, items, { key, mark, make }) {
   return [...parent.children];
 }
 
-/** Puts an element in the place of another, and the focus where it was. */
+/** Replaces an element and preserves the focus. */
 function swap(old, element) {
   const focusable = 'summary, button, a, input, [tabindex]';
   const at = old.contains(document.activeElement)
@@ -73,8 +73,8 @@ function swap(old, element) {
   if (at >= 0) [element, ...element.querySelectorAll(focusable)][at]?.focus({ preventScroll: true });
 }
 
-/** The drawings of the page, each one path in a square of 16. */
-const DRAWINGS = {
+/** The icons, each a single SVG path on a 16 by 16 grid. */
+const ICON_PATHS = {
   chevron: 'M6 4l4 4-4 4',
   copy: 'M5.5 5.5v-3h8v8h-3M2.5 5.5h8v8h-8z',
   done: 'M3 8.5l3.2 3.2L13 5',
@@ -84,15 +84,15 @@ const DRAWINGS = {
   clock: 'M8 2a6 6 0 100 12A6 6 0 008 2zM8 4.8V8l2.2 1.6',
 };
 
-/** A drawing, for the eye only. */
+/** A decorative icon, hidden from screen readers. */
 export function icon(name) {
-  const space = 'http://www.w3.org/2000/svg';
-  const svg = document.createElementNS(space, 'svg');
-  const path = document.createElementNS(space, 'path');
+  const namespace = 'http://www.w3.org/2000/svg';
+  const svg = document.createElementNS(namespace, 'svg');
+  const path = document.createElementNS(namespace, 'path');
   svg.setAttribute('viewBox', '0 0 16 16');
   svg.setAttribute('class', `icon ${name}`);
   svg.setAttribute('aria-hidden', 'true');
-  path.setAttribute('d', DRAWINGS[name]);
+  path.setAttribute('d', ICON_PATHS[name]);
   svg.append(path);
   return svg;
 }

@@ -1,32 +1,32 @@
-// One key that can be edited. A save counts only if the key still is as it was shown.
+// The key editor. A save succeeds only if the key has not changed since it was displayed.
 
 import { EXISTS, NOT_FOUND, read, write } from './api.js';
 import { el } from './dom.js';
-import { LifetimeField } from './lifetime.js';
-import { isGone } from './tree.js';
-import { trouble } from './trouble.js';
-import { unchanged } from './unchanged.js';
+import { TtlField } from './lifetime.js';
+import { isRemoval } from './tree.js';
+import { errorNotice } from './trouble.js';
+import { ifUnchanged } from './unchanged.js';
 import { ValueField } from './value.js';
 
-/** A renewed time to live is no event: keys that have one are read again this often. */
-const RENEWAL_MS = 5_000;
-/** What is shown of the value that somebody else wrote. */
-const THEIRS = 2_000;
+/** Poll interval for keys with a TTL, because a TTL refresh produces no event. */
+const TTL_POLL_INTERVAL_MS = 5_000;
+/** How many characters of a conflicting value are shown. */
+const CONFLICT_PREVIEW_LENGTH = 2_000;
 
-const button = (words, onclick, kind) => el('button', { type: 'button', class: kind, onclick }, words);
+const button = (text, onclick, kind) => el('button', { type: 'button', class: kind, onclick }, text);
 
 export class Editor {
-  /** `deleted` is called when the key is to be deleted. */
-  constructor(node, deleted) {
-    const typed = () => this.typed();
-    this.value = new ValueField(node.key, typed);
-    this.lifetime = new LifetimeField(typed);
-    this.trouble = el('div', { role: 'alert' });
+  /** `onDelete` is called when the user clicks Delete. */
+  constructor(node, onDelete) {
+    const onInput = () => this.onInput();
+    this.value = new ValueField(node.key, onInput);
+    this.ttlField = new TtlField(onInput);
+    this.errorBox = el('div', { role: 'alert' });
     this.save = el('button', { type: 'submit', class: 'first' }, 'Save');
-    this.revert = button('Revert', () => this.take(this.node), 'quiet');
-    this.said = el('span', { class: 'dim', role: 'status' });
-    const actions = el('footer', {}, this.save, this.revert, this.said, button('Delete …', deleted, 'danger last'));
-    this.element = el('form', { class: 'editor' }, this.value.element, this.lifetime.element, this.trouble, actions);
+    this.revert = button('Revert', () => this.setNode(this.node), 'quiet');
+    this.status = el('span', { class: 'dim', role: 'status' });
+    const actions = el('footer', {}, this.save, this.revert, this.status, button('Delete …', onDelete, 'danger last'));
+    this.element = el('form', { class: 'editor' }, this.value.element, this.ttlField.element, this.errorBox, actions);
     this.element.addEventListener('submit', (event) => {
       event.preventDefault();
       if (!this.save.disabled) this.store(({ modifiedIndex }) => ({ prevIndex: modifiedIndex }));
@@ -37,84 +37,86 @@ export class Editor {
         this.element.requestSubmit();
       }
     });
-    this.take(node);
-    this.ticking = setInterval(() => this.tick(), 1000);
+    this.setNode(node);
+    this.timer = setInterval(() => this.tick(), 1000);
   }
 
   end() {
-    clearInterval(this.ticking);
+    clearInterval(this.timer);
   }
 
-  /** Shows a node; what was typed is gone. */
-  take(node, words = '') {
+  /** Displays a node and discards unsaved edits. */
+  setNode(node, text = '') {
     this.node = node;
     this.value.set(node.value ?? '');
-    this.lifetime.set(node.ttl);
-    this.trouble.replaceChildren();
+    this.ttlField.set(node.ttl);
+    this.errorBox.replaceChildren();
     this.read = performance.now();
-    this.said.textContent = words;
-    this.typed();
+    this.status.textContent = text;
+    this.onInput();
   }
 
   get isChanged() {
-    return this.value.isChanged || this.lifetime.isChanged;
+    return this.value.isChanged || this.ttlField.isChanged;
   }
 
-  typed() {
+  onInput() {
     this.save.disabled = !this.isChanged;
     this.revert.hidden = !this.isChanged;
-    if (this.isChanged) this.said.textContent = '';
+    if (this.isChanged) this.status.textContent = '';
   }
 
   tick() {
-    this.lifetime.tick();
-    const isDue = performance.now() - this.read > RENEWAL_MS;
+    this.ttlField.tick();
+    const isDue = performance.now() - this.read > TTL_POLL_INTERVAL_MS;
     if (this.node.ttl === undefined || !isDue || document.hidden) return;
     this.read = performance.now();
     const same = (node) => node && node.value === this.node.value;
     read(this.node.key).then(
-      ({ node }) => same(node) && this.lifetime.renew((this.node = node).ttl),
+      ({ node }) => same(node) && this.ttlField.renew((this.node = node).ttl),
       () => {},
     );
   }
 
-  /** Writes what stands in the fields; `condition` makes the fields of it from the node that was shown. */
+  /** Saves the form. `condition` builds the write's precondition from the displayed node. */
   async store(condition) {
     this.save.disabled = true;
-    this.said.textContent = 'saving …';
+    this.status.textContent = 'saving …';
     try {
       const value = this.value.get();
-      const ttl = this.lifetime.get();
-      // Who changes the value only does not take back what somebody else renewed.
-      const left = (now) => (this.lifetime.isChanged || now === this.node ? ttl : now.ttl);
-      const node = await unchanged(this.node, (now) => write(now.key, { value, ttl: left(now), ...condition(now) }));
-      this.take(node, 'saved');
+      const ttl = this.ttlField.get();
+      // Editing only the value must not undo another client's TTL refresh.
+      const ttlFor = (current) => (this.ttlField.isChanged || current === this.node ? ttl : current.ttl);
+      const node = await ifUnchanged(this.node, (current) =>
+        write(current.key, { value, ttl: ttlFor(current), ...condition(current) }),
+      );
+      this.setNode(node, 'saved');
     } catch (error) {
-      this.said.textContent = '';
+      this.status.textContent = '';
       this.save.disabled = false;
       if (error.node !== undefined || error.code === NOT_FOUND) this.conflict(error.node);
       else if (error.code === EXISTS) this.conflict((await read(this.node.key)).node);
-      else this.trouble.replaceChildren(trouble('Not saved', error));
+      else this.errorBox.replaceChildren(errorNotice('Not saved', error));
     }
   }
 
-  /** Takes over a change that somebody made, or says that there is one if something was typed. */
-  hear(event) {
+  /** Applies a watch event, or reports a conflict if there are unsaved edits. */
+  applyEvent(event) {
     const { node } = event;
     if (node.modifiedIndex <= this.node.modifiedIndex) return;
-    if (isGone(event)) this.conflict(null);
-    else if (!this.isChanged) this.take(node, 'changed just now');
+    if (isRemoval(event)) this.conflict(null);
+    else if (!this.isChanged) this.setNode(node, 'changed just now');
     else if (node.value !== this.node.value) this.conflict(node);
   }
 
-  /** Says that the key is not what it was, and lets whoever looks decide. */
+  /** Reports a conflict and lets the user resolve it. */
   conflict(theirs) {
-    const again = () => {
+    const overwrite = () => {
       if (theirs) this.node = theirs;
       this.store(({ modifiedIndex }) => (theirs ? { prevIndex: modifiedIndex } : { prevExist: false }));
     };
     const value = theirs?.value ?? '';
-    this.trouble.replaceChildren(
+    this.errorBox.replaceChildren(
       el(
         'div',
         { class: 'conflict' },
@@ -127,9 +129,14 @@ export class Editor {
         ),
         theirs &&
           !theirs.dir &&
-          el('pre', { tabindex: '0' }, el('bdi', {}, value.slice(0, THEIRS)), value.length > THEIRS && ' …'),
-        theirs && button('Take theirs', () => this.take(theirs)),
-        !theirs?.dir && button(theirs ? 'Write mine over it' : 'Write it anew', again, 'danger'),
+          el(
+            'pre',
+            { tabindex: '0' },
+            el('bdi', {}, value.slice(0, CONFLICT_PREVIEW_LENGTH)),
+            value.length > CONFLICT_PREVIEW_LENGTH && ' …',
+          ),
+        theirs && button('Take theirs', () => this.setNode(theirs)),
+        !theirs?.dir && button(theirs ? 'Write mine over it' : 'Write it anew', overwrite, 'danger'),
       ),
     );
   }

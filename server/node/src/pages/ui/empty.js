@@ -1,4 +1,4 @@
-// What is shown where there is nothing yet: what to type to get the first of it.
+// Empty states, with the commands that create the first service or key.
 
 import { address } from './api.js';
 import { PREFIX } from './catalog.js';

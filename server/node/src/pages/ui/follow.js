@@ -1,9 +1,9 @@
-// Keeps as few streams open as it takes to hear of all that was read.
+// Keeps open the fewest watch streams that cover all loaded directories.
 
-import { Follower } from './live.js';
+import { Watcher } from './live.js';
 import { isBelow } from './tree.js';
 
-/** Whether whoever follows `above` hears of `key`: what is hidden is told only to those who ask for it by name. */
+/** Whether a watch on `above` receives events for `key`. Hidden keys must be watched explicitly. */
 const covers = (above, key) => isBelow(key, above) && !key.slice(above.length).includes('/_');
 
 export class Streams {
@@ -12,27 +12,27 @@ export class Streams {
     this.open = new Map();
   }
 
-  /** Follows these directories, given with the index that each was read at, and no others. */
+  /** Sets the watched directories. `wanted` maps each to the index at which it was read. */
   set(wanted) {
     const others = (key) => [...wanted.keys()].filter((other) => other !== key);
     const needed = [...wanted].filter(([key]) => !others(key).some((other) => covers(other, key)));
-    for (const [key, follower] of this.open) {
-      if (needed.some(([still]) => still === key)) continue;
-      follower.end();
+    for (const [key, watcher] of this.open) {
+      if (needed.some(([neededKey]) => neededKey === key)) continue;
+      watcher.end();
       this.open.delete(key);
     }
     for (const [key, index] of needed) {
-      if (!this.open.has(key)) this.open.set(key, new Follower(key, index, this.handlers));
+      if (!this.open.has(key)) this.open.set(key, new Watcher(key, index, this.handlers));
     }
     this.handlers.changed();
   }
 
-  /** Opens all anew. */
-  again() {
-    for (const follower of this.open.values()) follower.again();
+  /** Reconnects all streams. */
+  reconnect() {
+    for (const watcher of this.open.values()) watcher.reconnect();
   }
 
-  /** The worst of what the streams say: `lost`, `refused`, `live`, or nothing yet. */
+  /** The worst state of any stream: `lost`, `refused`, `live`, or empty while connecting. */
   get state() {
     const states = [...this.open.values()].map(({ state }) => state);
     return ['lost', '', 'refused', 'live'].find((state) => states.includes(state)) ?? 'refused';

@@ -1,22 +1,22 @@
-// Numbers, sizes and times as people read them.
+// Human-readable numbers, sizes and durations.
 
 /** `1,234`. */
 export const count = (number) => number.toLocaleString('en');
 
 /** `1 key`, `2 keys`. */
-export const several = (number, word) => `${count(number)} ${word}${number === 1 ? '' : 's'}`;
+export const pluralize = (number, noun) => `${count(number)} ${noun}${number === 1 ? '' : 's'}`;
 
 /** A length in bytes. */
 export function bytes(length) {
-  if (length < 1000) return several(length, 'byte');
+  if (length < 1000) return pluralize(length, 'byte');
   return length < 1e6 ? `${(length / 1e3).toFixed(1)} kB` : `${(length / 1e6).toFixed(1)} MB`;
 }
 
-/** The bytes that a text has in the store. */
+/** The size of a string in UTF-8 bytes. */
 export const sizeOf = (text) => new Blob([text]).size;
 
 /** Seconds in the two largest units: `2 h 5 min`. */
-export function span(seconds) {
+export function duration(seconds) {
   const units = [
     ['d', 86_400],
     ['h', 3_600],
@@ -24,19 +24,19 @@ export function span(seconds) {
     ['s', 1],
   ];
   let rest = Math.max(0, Math.round(seconds));
-  const said = [];
+  const parts = [];
   for (const [unit, length] of units) {
     const whole = Math.floor(rest / length);
-    if (whole) said.push(`${whole} ${unit}`);
-    else if (said.length) break;
+    if (whole) parts.push(`${whole} ${unit}`);
+    else if (parts.length) break;
     rest -= whole * length;
-    if (said.length === 2) break;
+    if (parts.length === 2) break;
   }
-  return said.join(' ') || '0 s';
+  return parts.join(' ') || '0 s';
 }
 
-/** How long ago a moment was; empty if the text is none. */
+/** The time elapsed since a timestamp; empty if it cannot be parsed. */
 export function ago(text) {
-  const moment = Date.parse(text);
-  return Number.isNaN(moment) ? '' : span((Date.now() - moment) / 1000).split(/(?<=[a-z]) /)[0];
+  const timestamp = Date.parse(text);
+  return Number.isNaN(timestamp) ? '' : duration((Date.now() - timestamp) / 1000).split(/(?<=[a-z]) /)[0];
 }

@@ -1,33 +1,33 @@
-// The views of services and of hosts: instances in groups, a bounded number of each.
+// Grouped, paginated instance lists for the services and hosts views.
 
 import { PREFIX, STATES, inOrder } from './catalog.js';
-import { el, foreign, sync } from './dom.js';
-import { count, several } from './format.js';
+import { el, untrusted, sync } from './dom.js';
+import { count, pluralize } from './format.js';
 import { instanceRow } from './instance.js';
-import { trouble } from './trouble.js';
+import { errorNotice } from './trouble.js';
 
-/** Groups and instances that are shown at first; "show more" adds as many again, and a hundred instances. */
+/** Initial page sizes. "Show more" adds `GROUPS` groups or `MORE_INSTANCES` instances. */
 const GROUPS = 50;
 const INSTANCES = 10;
 const MORE_INSTANCES = 100;
 
-/** Whether an instance has a text anywhere. */
-function has(one, text) {
-  const { attributes, host, id, image, name, ports, reason, service, state, tags } = one;
-  const said = [name, service, host, id, image, reason, state, ...tags, ...attributes.flat()];
-  return [...said, ...ports.map(({ address }) => address)].some((part) => part.toLowerCase().includes(text));
+/** Whether any field of an instance contains `text`. */
+function matches(instance, text) {
+  const { attributes, host, id, image, name, ports, reason, service, state, tags } = instance;
+  const fields = [name, service, host, id, image, reason, state, ...tags, ...attributes.flat()];
+  return [...fields, ...ports.map(({ address }) => address)].some((part) => part.toLowerCase().includes(text));
 }
 
-/** The button behind a list that was cut. */
-const moreButton = (words, onclick) => el('button', { type: 'button', class: 'more', onclick }, words);
+/** The button at the end of a truncated list. */
+const moreButton = (label, onclick) => el('button', { type: 'button', class: 'more', onclick }, label);
 
 /**
- * A view of the catalog. `by` names the group of an instance, `beside` gives what its line shows of it, and `empty` what is
- * there without any.
+ * A view of the catalog. `by` returns an instance's group name, `extra` renders an additional column of its row, and
+ * `empty` renders the empty state.
  */
 export class Groups {
-  constructor(catalog, { by, beside, empty, title }) {
-    Object.assign(this, { catalog, by, beside, empty, most: GROUPS, opened: new Map() });
+  constructor(catalog, { by, extra, empty, title }) {
+    Object.assign(this, { catalog, by, extra, empty, limit: GROUPS, opened: new Map() });
     this.note = el('div', {});
     this.list = el('div', { class: 'groups' });
     this.rest = el('div', {});
@@ -38,39 +38,39 @@ export class Groups {
     const text = search.trim().toLowerCase();
     const all = this.catalog.ready ? this.catalog.groups(this.by) : [];
     const groups = text ? all.map((group) => this.found(group, text)).filter(({ instances }) => instances.length) : all;
-    this.note.replaceChildren(...this.words(all.length, groups.length, search));
-    const seen = groups.slice(0, this.most);
-    const frames = sync(this.list, seen, {
+    this.note.replaceChildren(...this.notices(all.length, groups.length, search));
+    const visible = groups.slice(0, this.limit);
+    const frames = sync(this.list, visible, {
       key: ({ title }) => title,
-      mark: () => '',
+      fingerprint: () => '',
       make: ({ title }) => {
-        const heading = el('h2', {}, title ? foreign(title) : 'Host not told');
+        const heading = el('h2', {}, title ? untrusted(title) : 'Host not told');
         return el('article', { class: 'group' }, el('header', {}, heading, el('span', {})), el('div', {}));
       },
     });
-    seen.forEach((group, at) => this.fill(group, frames[at]));
-    const left = groups.length - seen.length;
-    const show = () => this.again((this.most += GROUPS));
+    visible.forEach((group, at) => this.fill(group, frames[at]));
+    const left = groups.length - visible.length;
+    const show = () => this.redraw((this.limit += GROUPS));
     this.rest.replaceChildren(...(left ? [moreButton(`Show more: ${count(left)} left`, show)] : []));
   }
 
-  again() {
+  redraw() {
     this.catalog.changed();
   }
 
   found({ title, instances }, text) {
-    return { title, instances: instances.filter((one) => has(one, text)) };
+    return { title, instances: instances.filter((instance) => matches(instance, text)) };
   }
 
-  words(all, found, search) {
+  notices(all, found, search) {
     const { error, ready } = this.catalog;
-    if (error) return [trouble(`${PREFIX} cannot be read`, error)];
+    if (error) return [errorNotice(`${PREFIX} cannot be read`, error)];
     if (!ready) return [el('p', { class: 'notice' }, 'reading …')];
     if (!all) return [this.empty()];
-    return found ? [] : [el('p', { class: 'notice' }, 'Nothing here has ', foreign(search.trim(), 'mono'), '.')];
+    return found ? [] : [el('p', { class: 'notice' }, 'Nothing here has ', untrusted(search.trim(), 'mono'), '.')];
   }
 
-  /** Heading and lines of a group. */
+  /** Renders a group's header and rows. */
   fill({ title, instances }, frame) {
     const counts = new Map();
     for (const { state } of instances) counts.set(state, (counts.get(state) ?? 0) + 1);
@@ -79,13 +79,16 @@ export class Groups {
     header.lastChild.replaceChildren(
       ...states.map((state) => el('span', { class: `count ${STATES[state]}` }, `${count(counts.get(state))} ${state}`)),
     );
-    const most = this.opened.get(title) ?? INSTANCES;
-    const left = instances.length - most;
-    const show = () => this.again(this.opened.set(title, most + MORE_INSTANCES));
-    sync(rows, [...inOrder(instances).slice(0, most), ...(left > 0 ? [{ left }] : [])], {
-      key: (one) => one.key ?? '',
-      mark: (one) => JSON.stringify(one),
-      make: (one) => (one.key ? instanceRow(one, this.beside(one)) : moreButton(`Show ${several(left, 'more')}`, show)),
+    const limit = this.opened.get(title) ?? INSTANCES;
+    const left = instances.length - limit;
+    const show = () => this.redraw(this.opened.set(title, limit + MORE_INSTANCES));
+    sync(rows, [...inOrder(instances).slice(0, limit), ...(left > 0 ? [{ left }] : [])], {
+      key: (instance) => instance.key ?? '',
+      fingerprint: (instance) => JSON.stringify(instance),
+      make: (instance) =>
+        instance.key
+          ? instanceRow(instance, this.extra(instance))
+          : moreButton(`Show ${pluralize(left, 'more')}`, show),
     });
   }
 }

@@ -1,4 +1,4 @@
-// The keys of the keyboard, on demand.
+// The keyboard shortcuts dialog.
 
 import { el } from './dom.js';
 import { show } from './dialog.js';
@@ -15,7 +15,7 @@ const KEYS = [
 ];
 
 export function help() {
-  const lines = KEYS.map(([key, words]) => [el('dt', {}, el('kbd', {}, key)), el('dd', {}, words)]);
+  const lines = KEYS.map(([key, description]) => [el('dt', {}, el('kbd', {}, key)), el('dd', {}, description)]);
   const close = el('button', { type: 'submit' }, 'Close');
   const form = el(
     'form',

@@ -1,14 +1,14 @@
-// The view of the hosts: those of a cluster with all of their containers, else the hosts that services name.
+// The hosts view: cluster hosts with their containers or, without a cluster, the hosts named in registrations.
 
 import { json, send } from './api.js';
 import { command } from './copy.js';
-import { el, foreign, sync } from './dom.js';
-import { bytes, count, span } from './format.js';
+import { el, untrusted, sync } from './dom.js';
+import { bytes, count, duration } from './format.js';
 
-/** Containers of a host that are shown at first. */
+/** The number of containers initially shown per host. */
 const CONTAINERS = 20;
 
-/** The states of a container, and how each is shown. */
+/** The CSS class for each container state. */
 const STATES = { running: 'good', paused: 'mild', restarting: 'new', created: 'dim', exited: 'dim', dead: 'bad' };
 
 const portOf = ({ IP, PublicPort, PrivatePort, Type }) =>
@@ -17,7 +17,7 @@ const portOf = ({ IP, PublicPort, PrivatePort, Type }) =>
 const nameOf = ({ names, id }) => (names?.[0] ?? id.slice(0, 12)).replace(/^\//, '');
 
 export class Hosts {
-  /** `services` is the view of a store that no cluster of hosts shares. */
+  /** `services` is the fallback view for a store without cluster hosts. */
   constructor(services, changed) {
     Object.assign(this, { services, changed, hosts: [], opened: new Set() });
     this.list = el('div', { class: 'groups' });
@@ -29,7 +29,7 @@ export class Hosts {
       const { hosts, logs } = await json('../berth/hosts');
       Object.assign(this, { hosts, logs });
     } catch {
-      // Not every store has hosts, and not everybody may see them.
+      // The store may have no hosts, or the user may lack permission.
       this.hosts = [];
     }
     this.changed();
@@ -37,32 +37,32 @@ export class Hosts {
 
   render(search) {
     const text = search.trim().toLowerCase();
-    const has = ({ row, list }) =>
-      [row.host.name, row.host.address, ...list.flatMap((one) => [nameOf(one), one.image])].some((said) =>
-        said.toLowerCase().includes(text),
+    const matches = ({ row, list }) =>
+      [row.host.name, row.host.address, ...list.flatMap((item) => [nameOf(item), item.image])].some((field) =>
+        field.toLowerCase().includes(text),
       );
     this.services.element.hidden = this.hosts.length > 0;
-    sync(this.list, this.hosts.filter(has), {
+    sync(this.list, this.hosts.filter(matches), {
       key: ({ row }) => row.host.id,
-      mark: (one) => JSON.stringify([one, this.opened.has(one.row.host.id), this.logs]),
-      make: (one) => this.host(one),
+      fingerprint: (item) => JSON.stringify([item, this.opened.has(item.row.host.id), this.logs]),
+      make: (item) => this.host(item),
     });
     if (!this.hosts.length) this.services.render(search);
   }
 
   host({ row, list }) {
     const { host, silent, running, load, memory_free: free } = row;
-    const isThere = silent === null;
-    const state = isThere ? 'ready' : `silent for ${span(silent)}`;
-    const facts = [
+    const isReady = silent === null;
+    const state = isReady ? 'ready' : `silent for ${duration(silent)}`;
+    const summary = [
       `${count(running)} of ${count(list.length)} containers run`,
       `load ${load.toFixed(2)} on ${count(host.cpus)} processors`,
       `${bytes(free)} of ${bytes(host.memory)} free`,
       `berth ${host.version}`,
     ];
-    const byName = (one, other) => (nameOf(one) < nameOf(other) ? -1 : 1);
-    const most = this.opened.has(host.id) ? list.length : CONTAINERS;
-    const left = list.length - most;
+    const byName = (item, other) => (nameOf(item) < nameOf(other) ? -1 : 1);
+    const limit = this.opened.has(host.id) ? list.length : CONTAINERS;
+    const left = list.length - limit;
     const more = () => {
       this.opened.add(host.id);
       this.changed();
@@ -73,33 +73,34 @@ export class Hosts {
       el(
         'header',
         {},
-        el('h2', {}, foreign(host.name)),
-        el('span', { class: `count ${isThere ? 'good' : 'bad'}` }, state),
+        el('h2', {}, untrusted(host.name)),
+        el('span', { class: `count ${isReady ? 'good' : 'bad'}` }, state),
       ),
-      el('p', { class: 'dim' }, foreign(host.address), ` · ${facts.join(' · ')}`),
+      el('p', { class: 'dim' }, untrusted(host.address), ` · ${summary.join(' · ')}`),
       el(
         'div',
         {},
         list
           .toSorted(byName)
-          .slice(0, most)
-          .map((one) => this.container(host, one, isThere)),
+          .slice(0, limit)
+          .map((item) => this.container(host, item, isReady)),
         left > 0 && el('button', { type: 'button', class: 'more', onclick: more }, `Show ${count(left)} more`),
       ),
     );
   }
 
-  container(host, one, isThere) {
-    // Without users of the store anybody may open this page: logs are for those who may ask the engine.
-    const type = () => el('div', { hidden: true }, command(`berth -H cluster logs --tail 100 ${one.id.slice(0, 12)}`));
-    const log = this.logs ? el('pre', { class: 'log', hidden: true }) : type();
+  container(host, item, isReady) {
+    // Without store authentication anyone can open this page, so show a command that needs engine access instead.
+    const logCommand = () =>
+      el('div', { hidden: true }, command(`berth -H cluster logs --tail 100 ${item.id.slice(0, 12)}`));
+    const log = this.logs ? el('pre', { class: 'log', hidden: true }) : logCommand();
     const show = async () => {
       log.hidden = !log.hidden;
       if (log.hidden || !this.logs) return;
       log.textContent = 'reading …';
       try {
-        const answer = await send(`../berth/hosts/${host.id}/logs/${one.id}`);
-        log.textContent = (await answer.text()) || 'It has said nothing.';
+        const response = await send(`../berth/hosts/${host.id}/logs/${item.id}`);
+        log.textContent = (await response.text()) || 'It has said nothing.';
       } catch (error) {
         log.textContent = error.message;
       }
@@ -107,10 +108,14 @@ export class Hosts {
     return el(
       'div',
       { class: 'container' },
-      el('span', { class: `badge ${isThere ? (STATES[one.state] ?? 'dim') : 'dim'}` }, isThere ? one.state : 'unknown'),
-      foreign(nameOf(one)),
-      el('span', { class: 'dim' }, foreign(one.image)),
-      el('span', { class: 'dim mono' }, foreign((one.ports ?? []).map(portOf).join(' '))),
+      el(
+        'span',
+        { class: `badge ${isReady ? (STATES[item.state] ?? 'dim') : 'dim'}` },
+        isReady ? item.state : 'unknown',
+      ),
+      untrusted(nameOf(item)),
+      el('span', { class: 'dim' }, untrusted(item.image)),
+      el('span', { class: 'dim mono' }, untrusted((item.ports ?? []).map(portOf).join(' '))),
       el('button', { type: 'button', class: 'quiet', onclick: show }, 'Log'),
       log,
     );

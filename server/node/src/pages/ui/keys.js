@@ -1,19 +1,19 @@
-// The view of the keys: a tree that is opened piece by piece, and what is open of it.
+// The keys view: a lazily loaded tree and a panel for the selected key.
 
 import { nameOf, parent, parts } from './api.js';
 import { noKeys } from './empty.js';
-import { el, foreign, icon, preview, sync } from './dom.js';
+import { el, untrusted, icon, preview, sync } from './dom.js';
 import { count } from './format.js';
 import { Finder } from './finder.js';
 import { Panel } from './panel.js';
 import { goTo, linkTo } from './route.js';
 import { isBelow } from './tree.js';
-import { trouble } from './trouble.js';
+import { errorNotice } from './trouble.js';
 
-/** What a line shows of a value. */
+/** How many characters of a value a row shows. */
 const PREVIEW = 120;
 
-/** `entered` is called with each directory that becomes the root of the tree, and the index of its list. */
+/** `entered` is called with each new root directory and the index at which it was read. */
 export class Keys {
   constructor(tree, entered) {
     Object.assign(this, { tree, entered });
@@ -23,11 +23,11 @@ export class Keys {
     this.path = el('nav', { class: 'path', 'aria-label': 'Directory' });
     this.rows = el('div', { class: 'tree', role: 'tree', 'aria-label': 'Keys' });
     this.rows.addEventListener('click', (event) => this.click(event));
-    this.rows.addEventListener('keydown', (event) => this.press(event));
+    this.rows.addEventListener('keydown', (event) => this.onKeyDown(event));
     this.note = el('div', {});
     const make = el(
       'button',
-      { type: 'button', class: 'quiet new', title: 'New key', onclick: () => this.panel.new(this.place()) },
+      { type: 'button', class: 'quiet new', title: 'New key', onclick: () => this.panel.new(this.currentDirectory()) },
       icon('plus'),
       'New key',
     );
@@ -40,24 +40,24 @@ export class Keys {
     );
   }
 
-  /** The directory that a new key would be in. */
-  place() {
+  /** The directory in which a new key would be created. */
+  currentDirectory() {
     const key = this.panel.key ?? this.tree.root;
     return this.panel.node?.dir || key === this.tree.root ? key : parent(key);
   }
 
-  /** Makes another directory the root of the tree; gives whether it could be read. */
+  /** Changes the tree's root directory. Returns whether it could be read. */
   async enter(key) {
     try {
       this.entered(key, await this.tree.enter(key));
       return true;
     } catch {
-      // The tree says so in the place of the rows.
+      // The tree shows the error instead of its rows.
       return false;
     }
   }
 
-  /** Opens a key, and what is above it in the tree. */
+  /** Opens a key and expands its ancestors. */
   async open(key) {
     if (!key) {
       // The form for a new key has no key yet.
@@ -82,30 +82,30 @@ export class Keys {
     this.rows.hidden = !this.finder.element.hidden;
     const steps = parts(tree.root).map((part, at, all) => [part, `/${all.slice(0, at + 1).join('/')}`]);
     const crumb = ([part, key]) =>
-      el('button', { type: 'button', class: 'quiet', onclick: () => this.enter(key) }, foreign(part, 'mono'));
+      el('button', { type: 'button', class: 'quiet', onclick: () => this.enter(key) }, untrusted(part, 'mono'));
     this.path.replaceChildren(...[['/', ''], ...steps].map(crumb));
     const rows = tree.rows();
-    this.note.replaceChildren(...(rows.length || this.rows.hidden ? [] : this.words()));
+    this.note.replaceChildren(...(rows.length || this.rows.hidden ? [] : this.placeholder()));
     const elements = sync(this.rows, rows, {
       key: (row) => row.key,
-      mark: ({ node, open, more, error, words }) =>
-        `${node?.modifiedIndex} ${node?.dir} ${open} ${more} ${error} ${words}`,
+      fingerprint: ({ node, open, more, error, placeholder }) =>
+        `${node?.modifiedIndex} ${node?.dir} ${open} ${more} ${error} ${placeholder}`,
       make: (row) => this.row(row),
     });
     this.items = rows.map((row, at) => ({ ...row, element: elements[at] }));
-    this.mark();
+    this.updateSelection();
   }
 
-  /** What is said in the place of the rows. */
-  words() {
+  /** The error or empty state shown when there are no rows. */
+  placeholder() {
     const { root, directories } = this.tree;
     const { error, reading } = directories.get(root) ?? { reading: true };
-    if (error) return [trouble(`${root || '/'} cannot be read`, error)];
+    if (error) return [errorNotice(`${root || '/'} cannot be read`, error)];
     return reading ? [] : [noKeys(() => this.panel.new(root))];
   }
 
-  /** Shows which row has the focus, and which key is open. */
-  mark() {
+  /** Marks the focused row and the selected key. */
+  updateSelection() {
     const at = Math.max(
       0,
       this.items.findIndex(({ key }) => key === this.current),
@@ -116,17 +116,17 @@ export class Keys {
     });
   }
 
-  row({ node, open, level, name, more, error, words }) {
+  row({ node, open, level, name, more, error, placeholder }) {
     const props = { class: 'row', role: 'treeitem', tabindex: '-1', 'aria-level': level };
     let row;
     if (node) {
-      const face = node.dir ? icon('chevron') : el('span', { class: 'icon' });
+      const rowIcon = node.dir ? icon('chevron') : el('span', { class: 'icon' });
       const clock = node.ttl !== undefined && icon('clock');
       row = el(
         'div',
         { ...props, 'aria-expanded': node.dir ? String(open) : null },
-        face,
-        foreign(node.dir ? `${name}/` : name, 'name'),
+        rowIcon,
+        untrusted(node.dir ? `${name}/` : name, 'name'),
         clock,
         preview(node.value ?? '', PREVIEW),
       );
@@ -136,7 +136,7 @@ export class Keys {
       row = el(
         'div',
         { ...props, class: more ? 'row more' : 'row dim' },
-        more ? `Show more: ${count(more)} left` : words,
+        more ? `Show more: ${count(more)} left` : placeholder,
       );
     }
     row.style.setProperty('--level', level);
@@ -154,11 +154,11 @@ export class Keys {
     this.current = item.key;
     const { node, open } = item;
     if (node?.dir && event.target.closest('.chevron')) this.tree[open ? 'close' : 'open'](node.key);
-    else this.act(item);
+    else this.activate(item);
   }
 
-  /** What a click or Enter does with a row. */
-  act({ node, open, more, error, above }) {
+  /** Handles a click or Enter on a row. */
+  activate({ node, open, more, error, above }) {
     const { tree } = this;
     if (more) tree.more(above);
     else if (error) tree.load(above, tree.directories.get(above)).catch(() => {});
@@ -167,10 +167,10 @@ export class Keys {
       if (node.dir) tree.open(node.key).catch(() => {});
       goTo(linkTo(node.key));
     }
-    this.mark();
+    this.updateSelection();
   }
 
-  press(event) {
+  onKeyDown(event) {
     const item = this.item(event.target);
     if (!item || event.ctrlKey || event.metaKey || event.altKey) return;
     const at = this.items.indexOf(item);
@@ -182,8 +182,8 @@ export class Keys {
       ArrowUp: () => go(at - 1),
       Home: () => go(0),
       End: () => go(this.items.length - 1),
-      Enter: () => this.act(item),
-      ' ': () => this.act(item),
+      Enter: () => this.activate(item),
+      ' ': () => this.activate(item),
       ArrowRight: () => (node?.dir && !open ? this.tree.open(node.key).catch(() => {}) : node?.dir && go(at + 1)),
       ArrowLeft: () => (open ? this.tree.close(node.key) : parent(item.key) !== this.tree.root && up()),
     };
@@ -198,7 +198,7 @@ export class Keys {
   focus(item) {
     if (!item) return;
     this.current = item.key;
-    this.mark();
+    this.updateSelection();
     item.element.focus();
   }
 }

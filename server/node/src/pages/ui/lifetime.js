@@ -1,53 +1,53 @@
-// The field of a time to live: what is left of it, unless somebody types another.
+// The TTL field. It keeps the remaining TTL unless the user enters a new one.
 
 import { el } from './dom.js';
-import { span } from './format.js';
+import { duration } from './format.js';
 
-export class LifetimeField {
-  constructor(typed) {
+export class TtlField {
+  constructor(onInput) {
     this.input = el('input', {
       type: 'number',
       min: '1',
       step: '1',
       placeholder: 'for ever',
       'aria-label': 'Seconds to live',
-      oninput: typed,
+      oninput: onInput,
     });
     this.left = el('span', { class: 'dim' });
     this.element = el('div', { class: 'lifetime' }, 'Time to live ', this.input, ' seconds', this.left);
     this.set(undefined);
   }
 
-  /** Takes over the seconds that a node has left. */
+  /** Sets the remaining TTL in seconds. */
   set(seconds) {
     this.end = seconds === undefined ? null : performance.now() + seconds * 1000;
-    this.typed = seconds === undefined ? '' : String(Math.max(1, seconds));
-    this.input.value = this.typed;
+    this.initialText = seconds === undefined ? '' : String(Math.max(1, seconds));
+    this.input.value = this.initialText;
     this.tick();
   }
 
-  /** Takes over renewed seconds, without a change of what was typed. */
+  /** Applies a TTL refresh without overwriting the user's input. */
   renew(seconds) {
     if (!this.isChanged) this.set(seconds);
     else this.end = seconds === undefined ? null : performance.now() + seconds * 1000;
   }
 
-  get rest() {
+  get remaining() {
     return this.end === null ? undefined : Math.max(1, Math.round((this.end - performance.now()) / 1000));
   }
 
-  /** Tells the rest anew. */
+  /** Updates the countdown. */
   tick() {
-    this.left.textContent = this.end === null ? '' : `, ends in ${span(this.rest)}`;
+    this.left.textContent = this.end === null ? '' : `, ends in ${duration(this.remaining)}`;
   }
 
   get isChanged() {
-    return this.input.value !== this.typed || !this.input.validity.valid;
+    return this.input.value !== this.initialText || !this.input.validity.valid;
   }
 
-  /** The seconds to be written; nothing for ever. */
+  /** The TTL to write, in seconds; undefined means no expiry. */
   get() {
-    if (!this.isChanged) return this.rest;
+    if (!this.isChanged) return this.remaining;
     if (!this.input.validity.valid) throw new Error('the time to live is a whole number of seconds');
     return this.input.value === '' ? undefined : this.input.value;
   }

@@ -1,13 +1,13 @@
-// Hears of the changes below directories, and comes back when a connection or the history is lost.
+// Watches a directory, and recovers from lost connections and cleared event history.
 
 import { CLEARED, encoded, send } from './api.js';
 
-const FIRST_PAUSE_MS = 250;
-const LONGEST_PAUSE_MS = 30_000;
-/** A page that nobody sees gives its connections back after this: a browser has six for a host, for all its pages. */
-const UNSEEN_MS = 2_000;
+const INITIAL_BACKOFF_MS = 250;
+const MAX_BACKOFF_MS = 30_000;
+/** A hidden tab disconnects after this delay: browsers allow six connections per host across all tabs. */
+const HIDDEN_DISCONNECT_MS = 2_000;
 
-/** Each event of a stream stands in a line. */
+/** Splits a stream into lines, one per event. */
 async function* lines(body) {
   const reader = body.pipeThrough(new TextDecoderStream()).getReader();
   let rest = [];
@@ -23,7 +23,7 @@ async function* lines(body) {
   }
 }
 
-/** A pause that ends early when `signal` does. */
+/** Sleeps for `ms`, or until `signal` is aborted. */
 const pause = (ms, signal) =>
   new Promise((resume) => {
     const timer = setTimeout(resume, ms);
@@ -31,26 +31,26 @@ const pause = (ms, signal) =>
   });
 
 /**
- * Follows one directory from behind `index` on. `heard` is given each event; `lost` is called when events were missed,
- * lists anew, and gives the index to go on from; `changed` is told `live`, `lost` or `refused`.
+ * Watches one directory, starting after `index`. `onEvent` receives each event. After missed events, `lost` reloads
+ * and returns the index to resume from. `changed` is called when `state` becomes `live`, `lost` or `refused`.
  */
-export class Follower {
-  constructor(key, index, { heard, lost, changed }) {
-    Object.assign(this, { key, index, heard, lost, changed, state: '', ended: false });
-    // Browsers keep pages that were left, with their connections, for those who go back.
-    this.resume = (event) => this.look(event?.type === 'pagehide');
+export class Watcher {
+  constructor(key, index, { onEvent, lost, changed }) {
+    Object.assign(this, { key, index, onEvent, lost, changed, state: '', ended: false });
+    // The back/forward cache keeps a page's connections open after the user navigates away.
+    this.resume = (event) => this.updateVisibility(event?.type === 'pagehide');
     document.addEventListener('visibilitychange', this.resume);
     window.addEventListener('pageshow', this.resume);
     window.addEventListener('pagehide', this.resume);
-    this.look();
+    this.updateVisibility();
   }
 
-  /** Runs while the page is seen. */
-  look(isLeft = false) {
+  /** Runs the watch only while the page is visible. */
+  updateVisibility(navigatedAway = false) {
     clearTimeout(this.timer);
-    this.isLeft = isLeft;
-    if (isLeft) this.running?.abort();
-    else if (document.hidden) this.timer = setTimeout(() => this.running?.abort(), UNSEEN_MS);
+    this.navigatedAway = navigatedAway;
+    if (navigatedAway) this.running?.abort();
+    else if (document.hidden) this.timer = setTimeout(() => this.running?.abort(), HIDDEN_DISCONNECT_MS);
     else if (!this.running && !this.ended) this.run();
   }
 
@@ -63,12 +63,12 @@ export class Follower {
     this.running?.abort();
   }
 
-  /** Opens the stream anew, for when a connection has died without a word. */
-  again() {
+  /** Reopens the stream, in case the connection has died silently. */
+  reconnect() {
     this.connection?.abort();
   }
 
-  say(state) {
+  setState(state) {
     if (this.state === state || this.ended) return;
     this.state = state;
     this.changed(this);
@@ -77,35 +77,35 @@ export class Follower {
   async run() {
     this.running = new AbortController();
     const { signal } = this.running;
-    this.wait = FIRST_PAUSE_MS;
+    this.wait = INITIAL_BACKOFF_MS;
     while (!signal.aborted) {
       try {
         await this.listen(signal);
       } catch (error) {
-        if (error.isRight) {
-          this.say('refused');
+        if (error.isUnauthorized) {
+          this.setState('refused');
           this.ended = true;
           break;
         }
         if (error.code === CLEARED) await this.relist();
       }
       if (signal.aborted) break;
-      // A stream that merely ended, as one does for slow readers, is no trouble yet.
-      if (this.wait > FIRST_PAUSE_MS) this.say('lost');
-      // Pages that lost the same member do not come back all at once.
+      // Do not report the first disconnect: the server closes the streams of slow readers.
+      if (this.wait > INITIAL_BACKOFF_MS) this.setState('lost');
+      // Add jitter so that pages that lost the same member do not all reconnect at once.
       await pause(this.wait * (0.5 + Math.random()), signal);
-      this.wait = Math.min(this.wait * 2, LONGEST_PAUSE_MS);
+      this.wait = Math.min(this.wait * 2, MAX_BACKOFF_MS);
     }
     this.running = null;
-    // Whoever comes back while this one still ends wants a new one.
-    if (!this.ended && !this.isLeft) this.look();
+    // Restart if the page became visible again while this loop was stopping.
+    if (!this.ended && !this.navigatedAway) this.updateVisibility();
   }
 
   async relist() {
     try {
       this.index = await this.lost();
     } catch {
-      // The next round tries again.
+      // The next iteration retries.
     }
   }
 
@@ -116,14 +116,14 @@ export class Follower {
     signal.addEventListener('abort', stop, { once: true });
     try {
       const query = `recursive=true&wait=true&stream=true&waitIndex=${this.index + 1}`;
-      const answer = await send(`keys${encoded(this.key)}/?${query}`, { signal: connection.signal });
-      this.wait = FIRST_PAUSE_MS;
-      this.say('live');
-      for await (const line of lines(answer.body)) {
+      const response = await send(`keys${encoded(this.key)}/?${query}`, { signal: connection.signal });
+      this.wait = INITIAL_BACKOFF_MS;
+      this.setState('live');
+      for await (const line of lines(response.body)) {
         if (!line.trim() || this.ended) continue;
         const event = JSON.parse(line);
         this.index = Math.max(this.index, event.node.modifiedIndex);
-        this.heard(event);
+        this.onEvent(event);
       }
     } finally {
       signal.removeEventListener('abort', stop);

@@ -1,9 +1,9 @@
-// Puts the page together: which view is shown, what is followed, who looks.
+// The entry point: wires up views, routing, watches and sign-in.
 
 import { healthy, userName } from './api.js';
 import { Catalog, DOCUMENTS, PREFIX } from './catalog.js';
-import { ask, login } from './dialog.js';
-import { foreign } from './dom.js';
+import { confirmAction, login } from './dialog.js';
+import { untrusted } from './dom.js';
 import { noServices } from './empty.js';
 import { Streams } from './follow.js';
 import { ago } from './format.js';
@@ -13,35 +13,40 @@ import { help } from './help.js';
 import { Keys } from './keys.js';
 import { Members } from './members.js';
 import { VIEWS, goTo, linkTo, route } from './route.js';
-import { Tree, least } from './tree.js';
+import { Tree, minIndex } from './tree.js';
 
-/** How often the member is asked whether it is healthy, and the members how they are. */
+/** Poll intervals for the health check, and for the members and hosts views. */
 const HEALTH_MS = 15_000;
 const MEMBERS_MS = 5_000;
-/** Times such as "5 min" are counted anew this often. */
+/** Refresh interval for relative times such as "5 min". */
 const CLOCK_MS = 20_000;
-/** A page with much to draw draws seldom: it waits so many times what the last drawing took, and at most this long. */
-const REST = 4;
-const LONGEST_REST_MS = 1_000;
-/** Pauses between two attempts to begin, when the store is away at once. */
-const FIRST_PAUSE_MS = 1_000;
-const LONGEST_PAUSE_MS = 30_000;
+/** Render throttling: wait this multiple of the last render's duration, up to the maximum. */
+const RENDER_DELAY_FACTOR = 4;
+const MAX_RENDER_DELAY_MS = 1_000;
+/** Retry backoff for when the store is unavailable at startup. */
+const INITIAL_BACKOFF_MS = 1_000;
+const MAX_BACKOFF_MS = 30_000;
 
-const at = (id) => document.getElementById(id);
-const search = at('search');
+const byId = (id) => document.getElementById(id);
+const search = byId('search');
 
 const tree = new Tree(draw);
 const catalog = new Catalog(draw);
 const imageOf = ({ host, image, plain }) =>
-  !plain && [host && foreign(host), host && image && ' · ', image && foreign(image)];
+  !plain && [host && untrusted(host), host && image && ' · ', image && untrusted(image)];
 const views = {
-  services: new Groups(catalog, { title: 'Services', by: (one) => one.service, beside: imageOf, empty: noServices }),
+  services: new Groups(catalog, {
+    title: 'Services',
+    by: (instance) => instance.service,
+    extra: imageOf,
+    empty: noServices,
+  }),
   keys: new Keys(tree, (key, index) => streams.set(new Map([...wanted, [key, index]]))),
   hosts: new Hosts(
     new Groups(catalog, {
       title: 'Hosts of services',
-      by: (one) => one.host,
-      beside: (one) => foreign(one.service),
+      by: (instance) => instance.host,
+      extra: (instance) => untrusted(instance.service),
       empty: noServices,
     }),
     draw,
@@ -49,22 +54,22 @@ const views = {
   members: new Members(),
 };
 const { panel } = views.keys;
-const streams = new Streams({ heard, lost: relist, changed: tell });
+const streams = new Streams({ onEvent, lost: relist, changed: updateStatus });
 
-/** The directories that this user may read, with the index of their lists. */
+/** The directories that this user may read, with the index to watch each from. */
 let wanted = new Map();
-/** Counts the beginnings; only the last one counts. */
-let beginnings = 0;
+/** Incremented by each `start`, so that superseded calls can be ignored. */
+let generation = 0;
 let isReading = false;
 let unhealthy = '';
 let drawing = false;
 let cost = 0;
 
-/** Draws what is shown, once for all that changes until then. */
+/** Schedules a render, coalescing all changes until it runs. */
 function draw() {
   if (drawing) return;
   drawing = true;
-  setTimeout(() => requestAnimationFrame(render), Math.min(LONGEST_REST_MS, cost * REST));
+  setTimeout(() => requestAnimationFrame(render), Math.min(MAX_RENDER_DELAY_MS, cost * RENDER_DELAY_FACTOR));
 }
 
 function render() {
@@ -74,43 +79,44 @@ function render() {
   cost = performance.now() - begin;
 }
 
-function heard(event) {
-  tree.hear(event);
-  catalog.hear(event);
-  panel.hear(event);
+function onEvent(event) {
+  tree.applyEvent(event);
+  catalog.applyEvent(event);
+  panel.applyEvent(event);
 }
 
-/** Reads everything anew, after events were missed. */
+/** Reloads everything after missed events. */
 async function relist() {
-  const index = await least([tree.reload(), catalog.loadPlain(), catalog.loadDocuments()]);
-  panel.again();
+  const index = await minIndex([tree.reload(), catalog.loadPlain(), catalog.loadDocuments()]);
+  panel.reload();
   return index;
 }
 
-/** Begins anew, as whoever looks now. */
-async function start(directory = '', pause = FIRST_PAUSE_MS) {
-  const own = (beginnings += 1);
+/** Loads all data and restarts the watches as the current user. */
+async function start(directory = '', pause = INITIAL_BACKOFF_MS) {
+  const ownGeneration = (generation += 1);
   isReading = true;
-  at('user').textContent = userName() || 'Sign in';
+  byId('user').textContent = userName() || 'Sign in';
   streams.set(new Map());
   tree.clear();
   catalog.clear();
   const read = new Map();
-  let isAway = false;
-  const note = (key, reading) =>
+  let isUnavailable = false;
+  const track = (key, reading) =>
     reading.then(
       (index) => read.set(key, index),
-      ({ status }) => (isAway ||= !status || status >= 500),
+      ({ status }) => (isUnavailable ||= !status || status >= 500),
     );
   await Promise.all([
-    note(directory, tree.enter(directory)),
-    note(PREFIX, catalog.loadPlain()),
-    note(DOCUMENTS, catalog.loadDocuments()),
+    track(directory, tree.enter(directory)),
+    track(PREFIX, catalog.loadPlain()),
+    track(DOCUMENTS, catalog.loadDocuments()),
   ]);
-  if (own !== beginnings) return;
-  if (isAway) setTimeout(() => own === beginnings && start(directory, Math.min(2 * pause, LONGEST_PAUSE_MS)), pause);
-  isReading = isAway;
-  // What one list has missed by then, its stream has to tell.
+  if (ownGeneration !== generation) return;
+  if (isUnavailable)
+    setTimeout(() => ownGeneration === generation && start(directory, Math.min(2 * pause, MAX_BACKOFF_MS)), pause);
+  isReading = isUnavailable;
+  // Watch from the lowest index, so that no listing misses an event.
   const index = Math.min(...read.values());
   wanted = new Map([...read.keys()].map((key) => [key, index]));
   streams.set(wanted);
@@ -118,31 +124,31 @@ async function start(directory = '', pause = FIRST_PAUSE_MS) {
   if (view === 'keys' && key) views.keys.open(key);
 }
 
-/** Says in the corner whether what is shown is what there is. */
-function tell() {
-  const words = { live: 'live', lost: 'reconnecting …', refused: 'not live', '': 'connecting …' };
-  const state = at('state');
+/** Updates the connection status indicator. */
+function updateStatus() {
+  const labels = { live: 'live', lost: 'reconnecting …', refused: 'not live', '': 'connecting …' };
+  const state = byId('state');
   const now = isReading ? '' : streams.state;
-  const said = unhealthy || words[now];
-  if (state.textContent !== said) state.textContent = said;
+  const label = unhealthy || labels[now];
+  if (state.textContent !== label) state.textContent = label;
   state.className = `state ${unhealthy ? 'unhealthy' : now}`;
 }
 
-/** Looks after the member. One that does not answer may have left its streams open without a word. */
-async function look() {
+/** Checks the member's health. If it does not respond, its streams may be dead too, so reconnect them. */
+async function checkHealth() {
   if (document.hidden) return;
   try {
     await healthy();
     unhealthy = '';
   } catch (error) {
     unhealthy = error.status ? 'not healthy' : '';
-    if (!error.status) streams.again();
+    if (!error.status) streams.reconnect();
   }
-  tell();
+  updateStatus();
 }
 
-/** Shows what the URL says. Another key is opened only once it is sure that what was typed may go. */
-function turn() {
+/** Shows the view in the URL. Asks before discarding unsaved edits to open another key. */
+function navigate() {
   const { view, key } = route();
   const { element } = views[view];
   const isShown = element.isConnected;
@@ -153,7 +159,7 @@ function turn() {
     else link.removeAttribute('aria-current');
   }
   if (!isShown) {
-    at('view').replaceChildren(element);
+    byId('view').replaceChildren(element);
     search.value = '';
     search.disabled = view === 'members';
     search.placeholder = `Search ${view}`;
@@ -161,12 +167,12 @@ function turn() {
   document.title = `${view[0].toUpperCase()}${view.slice(1)} · Berth`;
   if (view === 'members' || view === 'hosts') views[view].load();
   if (view === 'keys' && !stays) views.keys.open(key);
-  // Whoever merely comes back to the keys finds what was typed.
+  // Returning to the keys view keeps unsaved edits without asking.
   if (stays && (isShown || key)) panel.leave(key);
   draw();
 }
 
-function press(event) {
+function onKeyDown(event) {
   const isTyping = event.target.closest('input, textarea, dialog') || event.ctrlKey || event.metaKey || event.altKey;
   if (event.key === 'Escape' && !event.target.closest('dialog')) {
     if (search.value) {
@@ -183,17 +189,17 @@ function press(event) {
 }
 
 search.addEventListener('input', draw);
-at('user').addEventListener('click', () => login((directory) => start(directory).then(() => panel.again())));
-at('help').addEventListener('click', help);
-window.addEventListener('hashchange', turn);
-window.addEventListener('keydown', press);
+byId('user').addEventListener('click', () => login((directory) => start(directory).then(() => panel.reload())));
+byId('help').addEventListener('click', help);
+window.addEventListener('hashchange', navigate);
+window.addEventListener('keydown', onKeyDown);
 window.addEventListener('beforeunload', (event) => panel.isChanged && event.preventDefault());
-setInterval(look, HEALTH_MS);
+setInterval(checkHealth, HEALTH_MS);
 setInterval(() => !document.hidden && views[route().view].load?.(), MEMBERS_MS);
 setInterval(
   () => document.querySelectorAll('time').forEach((time) => (time.textContent = ago(time.dateTime))),
   CLOCK_MS,
 );
-turn();
-look();
+navigate();
+checkHealth();
 start();

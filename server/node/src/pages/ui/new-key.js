@@ -1,13 +1,13 @@
-// The form for a new key or directory. What is there already is not written over.
+// The form for a new key or directory. It never overwrites an existing key.
 
 import { EXISTS, canonical, write } from './api.js';
-import { el, foreign } from './dom.js';
-import { LifetimeField } from './lifetime.js';
+import { el, untrusted } from './dom.js';
+import { TtlField } from './lifetime.js';
 import { linkTo } from './route.js';
 import { ValueField } from './value.js';
 
-/** A form for a key below `directory`; `made` is called with the new key. */
-export function newKey(directory, made) {
+/** A form for a key under `directory`; `onCreated` is called with the new key. */
+export function newKey(directory, onCreated) {
   const name = el('input', {
     class: 'mono',
     value: `${directory}/`,
@@ -17,38 +17,38 @@ export function newKey(directory, made) {
     autocapitalize: 'off',
   });
   const value = new ValueField(directory, () => {});
-  const lifetime = new LifetimeField(() => {});
+  const ttlField = new TtlField(() => {});
   const isDirectory = el('input', { type: 'checkbox', onchange: () => (value.element.hidden = isDirectory.checked) });
-  const trouble = el('p', { class: 'trouble', role: 'alert' });
+  const errorNotice = el('p', { class: 'trouble', role: 'alert' });
   const form = el(
     'form',
     { class: 'editor new-key' },
     el('label', {}, 'Key', name),
     value.element,
-    lifetime.element,
+    ttlField.element,
     el('label', { class: 'check' }, isDirectory, ' a directory'),
-    trouble,
+    errorNotice,
     el('footer', {}, el('button', { type: 'submit', class: 'first' }, 'Make it')),
   );
   form.addEventListener('submit', async (event) => {
     event.preventDefault();
     const key = canonical(name.value);
-    trouble.replaceChildren();
+    errorNotice.replaceChildren();
     try {
       if (!key) throw new Error('a key needs a name');
       const kind = isDirectory.checked ? { dir: true } : { value: value.get() };
-      await write(key, { ...kind, ttl: lifetime.get(), prevExist: false });
-      made(key);
+      await write(key, { ...kind, ttl: ttlField.get(), prevExist: false });
+      onCreated(key);
     } catch (error) {
-      const words =
+      const reason =
         error.code === EXISTS
-          ? ['there is already ', el('a', { href: linkTo(key) }, foreign(key, 'mono'))]
+          ? ['there is already ', el('a', { href: linkTo(key) }, untrusted(key, 'mono'))]
           : [error.message];
-      trouble.replaceChildren('Not made: ', ...words);
+      errorNotice.replaceChildren('Not made: ', ...reason);
       name.focus();
     }
   });
-  // The name goes behind what stands there.
+  // Put the cursor after the prefilled directory.
   queueMicrotask(() => name.setSelectionRange(name.value.length, name.value.length));
   return form;
 }

@@ -1,18 +1,18 @@
-// What is open beside the tree: a key, a directory, or the form for a new one.
+// The panel next to the tree. It shows a key, a directory or the new-key form.
 
 import { NOT_EMPTY, address, nameOf, parent, read, remove } from './api.js';
 import { command, copyButton } from './copy.js';
-import { ask } from './dialog.js';
-import { el, foreign, icon } from './dom.js';
+import { confirmAction } from './dialog.js';
+import { el, untrusted, icon } from './dom.js';
 import { Editor } from './editor.js';
-import { span } from './format.js';
+import { duration } from './format.js';
 import { newKey } from './new-key.js';
 import { goTo, linkTo } from './route.js';
-import { isBelow, isGone } from './tree.js';
-import { trouble } from './trouble.js';
-import { unchanged } from './unchanged.js';
+import { isBelow, isRemoval } from './tree.js';
+import { errorNotice } from './trouble.js';
+import { ifUnchanged } from './unchanged.js';
 
-const button = (words, onclick, kind) => el('button', { type: 'button', class: kind, onclick }, words);
+const button = (label, onclick, kind) => el('button', { type: 'button', class: kind, onclick }, label);
 
 export class Panel {
   constructor() {
@@ -28,7 +28,7 @@ export class Panel {
     this.element.hidden = true;
   }
 
-  /** Whether something was typed that a change of the key would lose. */
+  /** Whether there are unsaved edits. */
   get isChanged() {
     return Boolean(this.editor?.isChanged || this.element.querySelector('.new-key textarea')?.value);
   }
@@ -45,20 +45,21 @@ export class Panel {
     this.element.replaceChildren(el('header', {}, title, close), ...content);
   }
 
-  /** Goes on to another key, or to none; asks first if that loses what was typed. */
+  /** Navigates to another key, or closes the panel. Asks before discarding unsaved edits. */
   leave(next) {
     const go = async () => {
       this.close();
       goTo(linkTo(next));
     };
-    if (this.isChanged) ask('Throw away what you typed?', foreign(this.key ?? 'a new key', 'mono'), 'Throw away', go);
+    if (this.isChanged)
+      confirmAction('Throw away what you typed?', untrusted(this.key ?? 'a new key', 'mono'), 'Throw away', go);
     else go();
   }
 
   async open(key) {
     if (key === this.key) return;
     this.key = key;
-    const title = el('h2', { class: 'mono' }, foreign(nameOf(key) || '/'), copyButton(key || '/', 'Copy the key'));
+    const title = el('h2', { class: 'mono' }, untrusted(nameOf(key) || '/'), copyButton(key || '/', 'Copy the key'));
     try {
       const { node } = await read(key);
       if (this.key !== key) return;
@@ -67,21 +68,21 @@ export class Panel {
       else if (node.dir) this.show(title, ...this.directory(node));
       else this.edit(title, node);
     } catch (error) {
-      if (this.key === key) this.show(title, trouble('It cannot be read', error));
+      if (this.key === key) this.show(title, errorNotice('It cannot be read', error));
     }
   }
 
   edit(title, node) {
-    const editor = new Editor(node, () => this.askFile(editor));
-    const facts = el(
+    const editor = new Editor(node, () => this.confirmDeleteKey(editor));
+    const parentLine = el(
       'p',
       { class: 'dim facts-line' },
       'in ',
-      el('a', { href: linkTo(parent(node.key)) }, foreign(parent(node.key) || '/', 'mono')),
+      el('a', { href: linkTo(parent(node.key)) }, untrusted(parent(node.key) || '/', 'mono')),
     );
     this.show(
       title,
-      facts,
+      parentLine,
       editor.element,
       el(
         'details',
@@ -97,8 +98,8 @@ export class Panel {
   directory(node) {
     const { key = '', ttl } = node;
     return [
-      el('p', { class: 'dim facts-line' }, 'Directory', ttl !== undefined && `, ends in ${span(ttl)}`),
-      el('footer', {}, this.make(key), key && button('Delete …', () => this.askDirectory(key), 'danger')),
+      el('p', { class: 'dim facts-line' }, 'Directory', ttl !== undefined && `, ends in ${duration(ttl)}`),
+      el('footer', {}, this.make(key), key && button('Delete …', () => this.confirmDeleteDirectory(key), 'danger')),
     ];
   }
 
@@ -109,21 +110,21 @@ export class Panel {
   /** The form for a new key. */
   new(directory) {
     this.close();
-    // The key that was open can be chosen again.
+    // Clear the URL so that the previous key can be selected again.
     history.replaceState(null, '', linkTo(''));
-    const made = (key) => {
+    const onCreated = (key) => {
       this.close();
       goTo(linkTo(key));
     };
-    this.show(el('h2', {}, 'New key'), newKey(directory, made));
+    this.show(el('h2', {}, 'New key'), newKey(directory, onCreated));
     this.element.querySelector('input').focus();
   }
 
-  askFile(editor) {
+  confirmDeleteKey(editor) {
     const { node } = editor;
-    const act = async () => {
+    const action = async () => {
       try {
-        await unchanged(node, ({ modifiedIndex }) => remove(node.key, { prevIndex: modifiedIndex }));
+        await ifUnchanged(node, ({ modifiedIndex }) => remove(node.key, { prevIndex: modifiedIndex }));
       } catch (error) {
         if (error.node === undefined) throw error;
         throw new Error('somebody else changed it: look at it again first');
@@ -131,19 +132,19 @@ export class Panel {
       this.close();
       goTo(linkTo(''));
     };
-    ask('Delete this key?', foreign(node.key, 'mono'), 'Delete', act);
+    confirmAction('Delete this key?', untrusted(node.key, 'mono'), 'Delete', action);
   }
 
-  /** A directory goes with all that is in it, so its content is counted anew before the question. */
-  async askDirectory(key) {
+  /** The delete is recursive, so count the directory's current entries before asking for confirmation. */
+  async confirmDeleteDirectory(key) {
     const { node } = await read(key, { directory: true }).catch(() => ({}));
     const inside = node?.nodes?.length ?? 0;
     const details = [
-      foreign(key, 'mono'),
+      untrusted(key, 'mono'),
       inside > 0 && el('p', {}, `Everything in it goes, too: ${inside} directly, and what is below.`),
     ];
     let all = inside > 0;
-    const act = async () => {
+    const action = async () => {
       try {
         await remove(key, { dir: true, recursive: all });
       } catch (error) {
@@ -154,19 +155,19 @@ export class Panel {
       this.close();
       goTo(linkTo(''));
     };
-    ask('Delete this directory?', details, inside ? 'Delete all' : 'Delete', act);
+    confirmAction('Delete this directory?', details, inside ? 'Delete all' : 'Delete', action);
   }
 
-  /** Takes over a change. */
-  hear(event) {
+  /** Applies a watch event. */
+  applyEvent(event) {
     const { key } = event.node;
     if (this.key === null || !isBelow(this.key, key)) return;
-    if (this.editor && (key === this.key || isGone(event))) this.editor.hear(event);
-    else if (isGone(event) || key === this.key) this.again();
+    if (this.editor && (key === this.key || isRemoval(event))) this.editor.applyEvent(event);
+    else if (isRemoval(event) || key === this.key) this.reload();
   }
 
-  /** Reads the key anew, after changes may have been missed. What was typed stays. */
-  async again() {
+  /** Reloads the key after events may have been missed. Keeps unsaved edits. */
+  async reload() {
     const { key, editor } = this;
     if (key === null) return;
     if (!editor) {
@@ -176,6 +177,6 @@ export class Panel {
     }
     const { node } = await read(key).catch(() => ({ node: editor.node }));
     const gone = { action: 'delete', node: { key, modifiedIndex: Infinity } };
-    if (this.editor === editor) editor.hear(node ? { action: 'set', node } : gone);
+    if (this.editor === editor) editor.applyEvent(node ? { action: 'set', node } : gone);
   }
 }

@@ -1,4 +1,4 @@
-// What the page shows, as it stands behind the # of its URL: a view, and the key that is open in it.
+// Routing. The URL fragment holds the view and the selected key.
 
 import { parts } from './api.js';
 
@@ -10,7 +10,7 @@ export const linkTo = (key) =>
     .map((part) => `/${encodeURIComponent(part)}`)
     .join('')}`;
 
-/** The view and the key of the URL; services where it says nothing that is known. */
+/** Parses the view and key from the URL. Defaults to the services view. */
 export function route() {
   const [, view, ...rest] = window.location.hash.split('/');
   try {

@@ -1,18 +1,18 @@
-// The keys as far as they were looked at: directories that were opened, kept up to date by events.
+// A cache of the directories that the user has expanded, kept up to date by watch events.
 
 import { nameOf, parent, parts, read } from './api.js';
 
-/** Rows of a directory that are shown at first, and that each "show more" adds. */
-export const STEP = 200;
-/** Events that are kept for lists that are on their way; the store's history is as long. */
-const RECENT = 1000;
-const GONE = new Set(['delete', 'expire', 'compareAndDelete']);
+/** Rows shown per directory initially, and added by each "Show more". */
+export const PAGE_SIZE = 200;
+/** Events buffered for listings still in flight. Matches the size of the store's event history. */
+const EVENT_BUFFER_SIZE = 1000;
+const REMOVAL_ACTIONS = new Set(['delete', 'expire', 'compareAndDelete']);
 
-/** Whether an event tells that a key is gone. */
-export const isGone = (event) => GONE.has(event.action);
+/** Whether an event removes its key. */
+export const isRemoval = (event) => REMOVAL_ACTIONS.has(event.action);
 
-/** The least index of the lists that could be read; what is refused to this user says so in its own place. */
-export async function least(reading) {
+/** The lowest index of the successful reads. Each view reports its own failed reads. */
+export async function minIndex(reading) {
   const ended = await Promise.allSettled(reading);
   const indexes = ended.filter(({ status }) => status === 'fulfilled').map(({ value }) => value);
   if (!indexes.length) throw ended[0].reason;
@@ -28,7 +28,7 @@ const inOrder = (one, other) =>
   byName.compare(one.key, other.key) ||
   (one.key < other.key ? -1 : 1);
 
-/** What was read of the directories below `root`. `changed` is called after each change. */
+/** The loaded directories under `root`. `changed` is called after each change. */
 export class Tree {
   constructor(changed) {
     this.root = '';
@@ -37,7 +37,7 @@ export class Tree {
     this.recent = [];
   }
 
-  /** Opens a directory, and reads it if that was not done. */
+  /** Expands a directory, loading it if necessary. */
   async open(key) {
     const known = this.directories.get(key);
     if (known) {
@@ -45,7 +45,7 @@ export class Tree {
       this.changed();
       return known.reading;
     }
-    const directory = { open: true, shown: STEP, index: 0, nodes: new Map(), sorted: null, error: null };
+    const directory = { open: true, shown: PAGE_SIZE, index: 0, nodes: new Map(), sorted: null, error: null };
     this.directories.set(key, directory);
     this.changed();
     return this.load(key, directory);
@@ -62,20 +62,20 @@ export class Tree {
   }
 
   more(key) {
-    this.directories.get(key).shown += STEP;
+    this.directories.get(key).shown += PAGE_SIZE;
     this.changed();
   }
 
-  /** Shows what is below another directory. Gives the index that it was read at. */
+  /** Changes the root directory. Returns the index at which it was read. */
   async enter(root) {
-    // What is not below is not followed any more.
+    // Directories outside the new root are no longer watched.
     if (root !== this.root) this.clear();
     this.root = root;
     await this.open(root);
     return this.directories.get(root).index;
   }
 
-  /** Reads a directory. The index of the answer is given back. */
+  /** Reads a directory and returns the store index. */
   load(key, directory) {
     directory.reading = this.fill(key, directory).finally(() => {
       directory.reading = null;
@@ -90,8 +90,8 @@ export class Tree {
       Object.assign(directory, { error: null, index, sorted: null, nodes: new Map() });
       for (const child of node?.nodes ?? []) directory.nodes.set(child.key, child);
       if (!node && key !== this.root) this.directories.delete(key);
-      // What was heard while the list was on its way, and is newer than it.
-      for (const event of this.recent) this.note(event, key, directory);
+      // Replay newer events that arrived while the request was in flight.
+      for (const event of this.recent) this.applyToDirectory(event, key, directory);
       return index;
     } catch (error) {
       directory.error = error;
@@ -99,26 +99,26 @@ export class Tree {
     }
   }
 
-  /** Reads all that is open anew, and forgets the rest. Gives an index from which on all events are needed. */
+  /** Reloads expanded directories and drops the others. Returns the index to resume watching from. */
   async reload() {
     this.recent = [];
     for (const [key, { open }] of this.directories) if (!open) this.directories.delete(key);
     const reading = [...this.directories].map(([key, directory]) => this.load(key, directory));
-    return least(reading);
+    return minIndex(reading);
   }
 
-  /** Forgets everything, as when somebody else looks. */
+  /** Clears all state, for example when the user changes. */
   clear() {
     this.recent = [];
     this.directories.clear();
   }
 
-  /** Takes over a change. */
-  hear(event) {
+  /** Applies a watch event. */
+  applyEvent(event) {
     this.recent.push(event);
-    if (this.recent.length > 2 * RECENT) this.recent = this.recent.slice(-RECENT);
+    if (this.recent.length > 2 * EVENT_BUFFER_SIZE) this.recent = this.recent.slice(-EVENT_BUFFER_SIZE);
     const { key } = event.node;
-    if (isGone(event)) {
+    if (isRemoval(event)) {
       for (const known of [...this.directories.keys()]) {
         if (isBelow(known, key) && known !== this.root) this.directories.delete(known);
       }
@@ -126,19 +126,19 @@ export class Tree {
     for (let above = parent(key), last = false; !last; above = parent(above)) {
       last = above === '';
       const directory = this.directories.get(above);
-      if (directory) this.note(event, above, directory);
+      if (directory) this.applyToDirectory(event, above, directory);
     }
     this.changed();
   }
 
-  /** What an event means for one directory: a key came, went or changed, or a directory came to be for a key below. */
-  note(event, above, directory) {
+  /** Applies an event to one directory: adds, removes or updates a child, or adds an implicit subdirectory. */
+  applyToDirectory(event, above, directory) {
     const { node } = event;
     if (node.modifiedIndex <= directory.index || node.key === above || !isBelow(node.key, above)) return;
     const child = `${above}/${parts(node.key.slice(above.length))[0]}`;
-    if (child === node.key && isGone(event)) directory.nodes.delete(child);
+    if (child === node.key && isRemoval(event)) directory.nodes.delete(child);
     else if (child === node.key) directory.nodes.set(child, node);
-    else if (!directory.nodes.has(child) && !isGone(event)) directory.nodes.set(child, { key: child, dir: true });
+    else if (!directory.nodes.has(child) && !isRemoval(event)) directory.nodes.set(child, { key: child, dir: true });
     else return;
     directory.sorted = null;
   }
@@ -148,7 +148,7 @@ export class Tree {
     return this.directories.get(parent(key))?.nodes.get(key);
   }
 
-  /** What is to be seen, from top to bottom: keys, and words in the place of those that are not there. */
+  /** The visible rows in display order: keys, and placeholders such as "empty". */
   rows() {
     const rows = [];
     const add = (key, level) => {
@@ -156,8 +156,8 @@ export class Tree {
       if (!directory) return;
       const { nodes, shown, error, reading } = directory;
       if (error && key !== this.root) rows.push({ key: `${key}//error`, level, error, above: key });
-      else if (!nodes.size && reading) rows.push({ key: `${key}//reading`, level, words: 'reading …' });
-      else if (!nodes.size && key !== this.root) rows.push({ key: `${key}//empty`, level, words: 'empty' });
+      else if (!nodes.size && reading) rows.push({ key: `${key}//reading`, level, placeholder: 'reading …' });
+      else if (!nodes.size && key !== this.root) rows.push({ key: `${key}//empty`, level, placeholder: 'empty' });
       directory.sorted ??= [...nodes.values()].sort(inOrder);
       for (const node of directory.sorted.slice(0, shown)) {
         const open = Boolean(node.dir) && this.isOpen(node.key);

@@ -1,10 +1,10 @@
-// Says what went wrong, where it did.
+// Inline error messages.
 
 import { el } from './dom.js';
 
-/** A message; where somebody else might be let in, with the way to become that. */
-export function trouble(words, error) {
+/** An error message, with a sign-in button if the request was unauthorized. */
+export function errorNotice(text, error) {
   const signIn = () => document.getElementById('user').click();
-  const button = error?.isRight && el('button', { type: 'button', onclick: signIn }, 'Sign in');
-  return el('p', { class: 'notice bad', role: 'alert' }, error ? `${words}: ${error.message}. ` : words, button);
+  const button = error?.isUnauthorized && el('button', { type: 'button', onclick: signIn }, 'Sign in');
+  return el('p', { class: 'notice bad', role: 'alert' }, error ? `${text}: ${error.message}. ` : text, button);
 }

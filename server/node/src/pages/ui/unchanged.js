@@ -1,24 +1,24 @@
-// Changes of a key on condition that it still is as it was shown.
+// Conditional writes that succeed only if a key still has the displayed value.
 
 import { COMPARE_FAILED, read } from './api.js';
 
-/** Whoever renews a key faster than this is asked to wait. */
-const TRIES = 4;
+/** Limits the attempts when another client keeps refreshing the key. */
+const MAX_ATTEMPTS = 4;
 
 /**
- * Calls `act` with the node whose index the key has to have. A renewed time to live changes that index and nothing that
- * was shown, so it is tried anew then, with the node as it is. The error of a key that has changed has it as `node`, or
- * null if it is gone.
+ * Calls `action` with the node whose index is the precondition. A TTL refresh changes the index but not the value, so
+ * that case is retried with the current node. On a conflict, the error's `node` is the current node, or
+ * null if the key was deleted.
  */
-export async function unchanged(shown, act) {
-  for (let left = TRIES, now = shown; ; left -= 1) {
+export async function ifUnchanged(shown, action) {
+  for (let left = MAX_ATTEMPTS, current = shown; ; left -= 1) {
     try {
-      return await act(now);
+      return await action(current);
     } catch (error) {
       if (error.code !== COMPARE_FAILED) throw error;
       const { node } = await read(shown.key);
       if (left <= 1 || !node || node.dir || node.value !== shown.value) throw Object.assign(error, { node });
-      now = node;
+      current = node;
     }
   }
 }

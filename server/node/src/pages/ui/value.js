@@ -1,19 +1,19 @@
-// The field of a value: what comes out of it is what went in, but for what was typed or taken from a file.
+// The value field. It preserves the value exactly unless the user edits it or uploads a file.
 
 import { nameOf } from './api.js';
 import { copyButton } from './copy.js';
 import { el } from './dom.js';
 import { bytes, sizeOf } from './format.js';
 
-/** Beyond these a field answers too slowly: longer values are shown by their beginning, and changed in files. */
-const LONGEST = 100_000;
-const MOST_LINES = 2_000;
-const BEGINNING = 5_000;
+/** A textarea is too slow beyond these limits. Larger values get a preview and are changed by upload. */
+const MAX_EDITABLE_LENGTH = 100_000;
+const MAX_EDITABLE_LINES = 2_000;
+const PREVIEW_LENGTH = 5_000;
 
 const linesOf = (text) => text.split('\n').length;
-const link = (words, onclick) => el('button', { type: 'button', class: 'link', onclick }, words);
+const link = (label, onclick) => el('button', { type: 'button', class: 'link', onclick }, label);
 
-/** A field for the value of a key. `changed` is called when somebody changes it. */
+/** A field for a key's value. `changed` is called on each edit. */
 export class ValueField {
   constructor(key, changed) {
     Object.assign(this, { key, changed });
@@ -24,35 +24,35 @@ export class ValueField {
       placeholder: 'empty',
       oninput: changed,
     });
-    this.beginning = el('pre', { class: 'beginning', tabindex: '0', 'aria-label': 'Beginning of the value' });
+    this.preview = el('pre', { class: 'beginning', tabindex: '0', 'aria-label': 'Beginning of the value' });
     this.note = el('p', { class: 'dim' });
     this.file = el('input', { type: 'file', hidden: true, onchange: () => this.read(this.file.files[0]) });
-    this.element = el('div', { class: 'value' }, this.beginning, this.area, this.note, this.file);
+    this.element = el('div', { class: 'value' }, this.preview, this.area, this.note, this.file);
     this.set('');
   }
 
   set(value) {
     this.value = value;
-    this.taken = null;
+    this.uploaded = null;
     this.show(value);
   }
 
-  show(text, trouble = '') {
+  show(text, warning = '') {
     const lines = linesOf(text);
-    const isLong = text.length > LONGEST || lines > MOST_LINES;
-    // Fields have one kind of line end.
+    const isLong = text.length > MAX_EDITABLE_LENGTH || lines > MAX_EDITABLE_LINES;
+    // A textarea normalizes line endings, so remember the original style.
     this.lineEnd = /\r\n/.test(text) && !/\r(?!\n)|(?<!\r)\n/.test(text) ? '\r\n' : '\n';
     this.area.hidden = isLong;
-    this.beginning.hidden = !isLong;
-    this.beginning.textContent = isLong ? `${text.slice(0, BEGINNING)} …` : '';
+    this.preview.hidden = !isLong;
+    this.preview.textContent = isLong ? `${text.slice(0, PREVIEW_LENGTH)} …` : '';
     this.area.value = isLong ? '' : text;
     this.area.rows = Math.min(24, Math.max(4, lines + 1));
-    this.typed = this.area.value;
+    this.initialText = this.area.value;
     const lossy = text.includes('\ufffd') && 'Some bytes are no text and show as \ufffd: a change would lose them. ';
     const mixed =
       !isLong && this.lineEnd === '\n' && text.includes('\r') && 'Line ends are mixed: a change makes them all alike. ';
     this.note.replaceChildren(
-      ...[trouble, lossy, mixed].filter(Boolean).map((words) => el('strong', {}, words)),
+      ...[warning, lossy, mixed].filter(Boolean).map((label) => el('strong', {}, label)),
       isLong ? `The beginning of ${bytes(sizeOf(text))}` : bytes(sizeOf(text)),
       copyButton(() => this.get(), 'Copy the value'),
       link('Download', () => this.download()),
@@ -60,12 +60,12 @@ export class ValueField {
     );
   }
 
-  /** Takes the text of a file. */
+  /** Loads the value from a file. */
   async read(file) {
     try {
       const decoder = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true });
-      this.taken = decoder.decode(await file.arrayBuffer());
-      this.show(this.taken);
+      this.uploaded = decoder.decode(await file.arrayBuffer());
+      this.show(this.uploaded);
     } catch {
       this.show(this.get(), 'The file cannot be read, or is no text in UTF-8. ');
     }
@@ -76,18 +76,18 @@ export class ValueField {
   download() {
     const href = URL.createObjectURL(new Blob([this.get()]));
     el('a', { href, download: nameOf(this.key).replace(/[^\w.-]+/g, '_') || 'value' }).click();
-    // The browser has begun to read it by then.
+    // The download has started by then.
     setTimeout(() => URL.revokeObjectURL(href), 60_000);
   }
 
-  /** Whether something else than was shown stands there. */
+  /** Whether the user has changed the value. */
   get isChanged() {
-    return this.taken !== null || this.area.value !== this.typed;
+    return this.uploaded !== null || this.area.value !== this.initialText;
   }
 
   /** The value to be written. */
   get() {
-    if (this.area.value !== this.typed) return this.area.value.replaceAll('\n', this.lineEnd);
-    return this.taken ?? this.value;
+    if (this.area.value !== this.initialText) return this.area.value.replaceAll('\n', this.lineEnd);
+    return this.uploaded ?? this.value;
   }
 }

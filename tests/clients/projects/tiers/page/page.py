@@ -8,5 +8,5 @@ app = Flask(__name__)
 
 @app.get("/")
 def page():
-    with urlopen(os.environ["BACKEND"]) as answer:
-        return f"<p>{answer.read().decode()}</p>"
+    with urlopen(os.environ["BACKEND"]) as response:
+        return f"<p>{response.read().decode()}</p>"
