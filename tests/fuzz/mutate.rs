@@ -16,7 +16,7 @@ use std::path::Path;
 pub(crate) const ROUNDS: u64 = 50_000;
 
 /// Maximum number of mutations applied to one input.
-const MOST_CHANGES: usize = 4;
+const MAX_MUTATIONS: usize = 4;
 
 fn setting(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
@@ -123,7 +123,7 @@ impl<'a> Mutator<'a> {
             noise, seeds, words, ..
         } = self;
         let mut input = noise.pick(seeds).clone();
-        for _ in 0..=noise.below(MOST_CHANGES) {
+        for _ in 0..=noise.below(MAX_MUTATIONS) {
             change(noise, &mut input, seeds, words);
         }
         input.truncate(self.longest);

@@ -94,7 +94,7 @@ impl ClockOffsets {
     }
 
     /// Converts cluster time to Unix milliseconds.
-    pub(crate) fn to_wall_ms(&self, cluster_ms: u64) -> i64 {
+    pub(crate) fn to_wall_ms(self, cluster_ms: u64) -> i64 {
         signed(cluster_ms)
             .saturating_sub(self.cluster)
             .saturating_add(self.wall)

@@ -31,7 +31,7 @@ impl Clock {
     }
 
     /// Converts a duration on this clock to simulated microseconds.
-    pub(crate) fn to_sim_us(&self, clock_ms: u64) -> u64 {
+    pub(crate) fn to_sim_us(self, clock_ms: u64) -> u64 {
         clock_ms * 1_000 * NOMINAL_RATE / self.rate.max(1)
     }
 

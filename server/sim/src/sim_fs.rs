@@ -54,7 +54,7 @@ impl From<WalError> for DiskError {
 pub(crate) enum CrashMode {
     /// All survive: only the process crashed.
     KeepAll,
-    KeepNone,
+    LoseAll,
     /// Operations before a random point survive; the write at that point is torn at a random byte.
     KeepPrefix,
     /// A random subset of directory operations and file sectors survives.
@@ -65,7 +65,7 @@ impl CrashMode {
     pub(crate) fn random(prng: &mut Prng) -> CrashMode {
         let all = [
             CrashMode::KeepAll,
-            CrashMode::KeepNone,
+            CrashMode::LoseAll,
             CrashMode::KeepPrefix,
             CrashMode::KeepPrefix,
             CrashMode::KeepRandomSectors,
@@ -268,7 +268,7 @@ impl DiskContent {
         for (order, step) in std::mem::take(&mut self.unsynced) {
             let kept = match mode {
                 CrashMode::KeepAll => true,
-                CrashMode::KeepNone => false,
+                CrashMode::LoseAll => false,
                 CrashMode::KeepPrefix => order < crash_point,
                 CrashMode::KeepRandomSectors => prng.coin(),
             };
@@ -371,7 +371,7 @@ impl Content {
     ) -> Torn {
         match mode {
             CrashMode::KeepAll => self.write_durable(change.offset, &change.bytes),
-            CrashMode::KeepNone => {}
+            CrashMode::LoseAll => {}
             CrashMode::KeepPrefix if change.order < crash_point => {
                 self.write_durable(change.offset, &change.bytes)
             }
@@ -547,7 +547,7 @@ mod tests {
     #[test]
     fn crash_loses_only_unsynced_data() {
         assert_eq!(
-            read_after_crash(&half_written(), CrashMode::KeepNone, 1),
+            read_after_crash(&half_written(), CrashMode::LoseAll, 1),
             [1; 2_000]
         );
         assert_eq!(
@@ -579,7 +579,7 @@ mod tests {
             }
             disk.0
                 .borrow_mut()
-                .crash(CrashMode::KeepNone, &mut Prng::new(1, "crash"));
+                .crash(CrashMode::LoseAll, &mut Prng::new(1, "crash"));
             assert_eq!(disk.open(Path::new("log/b")).is_ok(), synced);
             assert_eq!(disk.open(Path::new(FILE)).is_ok(), !synced);
         }
